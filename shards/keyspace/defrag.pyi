@@ -14,6 +14,8 @@ class DefragPass:
     @property
     def moved(self) -> int: ...  # the number of blocks moved
     @property
+    def copied(self) -> int: ...  # bytes of collections of many blocks, out of a Zone
+    @property
     def pinned(self) -> int: ...  # keys whose value could not move at the time
     @property
     def wasted(self) -> int: ...  # resident bytes in the gaps that were found

@@ -43,6 +43,7 @@ cdef enum:
     ZONE_STEP_BUCKETS_MAX = 128     # with a Zone, most entries stay where they are
     SAMPLING_AFTER_STEPS = 16
     SAMPLED_BUCKETS = 4
+    CACHE_LINE_BYTES = 64
     RUN_ENTRIES_MAX = 16            # adjacent ones, moved in one visit
     GUESS_BYTES = 256               # a longer key name ends such a run
     BLOCK_BYTES_MAX = 32 << 10      # larger blocks stay in place
@@ -74,12 +75,12 @@ cdef class DefragPass:
     cdef Zone zone                  # or None
     cdef int64_t room
     cdef size_t steps_since_collection
-    cdef size_t step_bytes          # moved out of the zone in this step
     cdef uintptr_t heap_start
     cdef uint32_t database          # physical; with the next two, where the pass continues
     cdef uint32_t slot
     cdef size_t bucket
     cdef readonly uint64_t moved    # blocks
+    cdef readonly uint64_t copied   # bytes of collections of many blocks
     cdef readonly uint64_t pinned   # keys whose value could not move at the time
     cdef readonly uint64_t wasted   # resident bytes in the gaps that were found
 
@@ -112,33 +113,54 @@ cdef class DefragPass:
                 self._visit_table(&database.pool, &database.expiring[self.slot])
         cdef Table *table = database.keys[self.slot]
         cdef uint64_t *buckets = table_buckets(table)
-        cdef size_t count = STEP_BUCKETS_MAX
-        if self.zone is not None:
-            count = ZONE_STEP_BUCKETS_MAX
+        cdef size_t count = STEP_BUCKETS_MAX if self.zone is None else ZONE_STEP_BUCKETS_MAX
         cdef size_t i, end = min(self.bucket + count, <size_t>table.mask + 1)
-        self.step_bytes = 0
-        # Reading an entry is a cache miss. Outside a Zone, only a collection is worth one, so the
-        # entries there are merely sampled until one is found.
-        cdef size_t read_end = end
-        if self.zone is not None and self.steps_since_collection > SAMPLING_AFTER_STEPS:
-            read_end = self.bucket + SAMPLED_BUCKETS
-        self.steps_since_collection += 1
-        for i in range(self.bucket, end):
-            if buckets[i] and (i < read_end or self.zone.contains(bucket_entry(buckets[i]))):
-                prefetch(<size_t *>bucket_entry(buckets[i]) - (self.zone is None))
-        for i in range(self.bucket, end):
-            if buckets[i] and (i < read_end or self.zone.contains(bucket_entry(buckets[i]))):
-                if entry_type(bucket_entry(buckets[i])) != TYPE_STRING:
-                    self.steps_since_collection = 0
-                self._visit_value(database, bucket_entry(buckets[i]))
-                self._visit_entry(database, bucket_entry(buckets[i]))
-            if self.step_bytes > ZONE_BYTES_MAX:
-                end = i + 1
-                break
+        if self.zone is None:
+            for i in range(self.bucket, end):
+                if buckets[i]:
+                    prefetch(<size_t *>bucket_entry(buckets[i]) - 1)
+            for i in range(self.bucket, end):
+                if buckets[i]:
+                    self._visit_value(database, bucket_entry(buckets[i]))
+                    self._visit_entry(database, bucket_entry(buckets[i]))
+        else:
+            end = self._leave_zone(database, buckets, end)
         self.bucket = end
         if end > table.mask:
             self.slot += 1
             self.bucket = 0
+
+    cdef size_t _leave_zone(self, Database *database, const uint64_t *buckets, size_t end) noexcept:
+        """Move the keys of the next buckets out of the Zone. Return the first bucket left."""
+        cdef size_t[ZONE_STEP_BUCKETS_MAX] found
+        cdef size_t i, count = 0, read_end = end
+        cdef uintptr_t start = self.zone.start, length = self.zone.length
+        cdef uint64_t bytes_max = self.zone.pool_total + self.copied + ZONE_BYTES_MAX
+        cdef Entry *entry
+        # Reading an entry is a cache miss. Outside a Zone, only a collection is worth one, so the
+        # entries there are merely sampled until one is found.
+        if self.steps_since_collection > SAMPLING_AFTER_STEPS:
+            read_end = self.bucket + SAMPLED_BUCKETS
+        self.steps_since_collection += 1
+        for i in range(self.bucket, end):   # without branches, which would be unpredictable
+            found[count] = i
+            count += (buckets[i] != 0) & (
+                (i < read_end) | (<uintptr_t>bucket_entry(buckets[i]) - start < length))
+        for i in range(count):
+            entry = bucket_entry(buckets[found[i]])
+            prefetch(entry)
+            if <uintptr_t>entry - start < length:   # a small entry, and malloc's next header
+                prefetch(<char *>entry + CACHE_LINE_BYTES)
+                prefetch(<char *>entry + 2 * CACHE_LINE_BYTES)
+        for i in range(count):
+            entry = bucket_entry(buckets[found[i]])
+            if entry_type(entry) != TYPE_STRING:
+                self.steps_since_collection = 0
+                self._visit_value(database, entry)
+            self._visit_entry(database, entry)
+            if self.zone.pool_total + self.copied > bytes_max:
+                return found[i] + 1
+        return end
 
     cdef void _visit_table(self, Pool *pool, Table **table) noexcept:
         if table[0] == NULL:
@@ -152,12 +174,14 @@ cdef class DefragPass:
         if self.keyspace.store.listening & LISTEN_BEFORE:
             self.pinned += 1
             return
+        if self.zone is not None and not self.zone.contains(entry_pointer(entry)):
+            return
         cdef size_t size = compact_value_bytes(entry)
         cdef void *value = entry_pointer(entry) if size else NULL
         cdef Key key
         if size and self._should_move(value, size) and self._find_movable(database, entry, &key):
             entry_set_pointer(entry, entry_encoding(entry), self._move(&database.pool, value, size))
-        elif self.zone is not None and not size and entry_type(entry) != TYPE_STRING:
+        elif self.zone is not None and not size:
             self._copy_value(database, entry)
 
     cdef void _copy_value(self, Database *database, Entry *entry) noexcept:
@@ -165,14 +189,12 @@ cdef class DefragPass:
         cdef const TypeHooks *hooks = &database.types[<int>entry_type(entry)]
         cdef void *value = entry_pointer(entry)
         cdef Key key
-        if not self.zone.contains(value):
-            return
         cdef int64_t size = hooks.footprint(entry_encoding(entry), value)
         if size > ZONE_BYTES_MAX or not self._find_movable(database, entry, &key):
             return
         cdef void *copy = hooks.copy(&database.pool, entry_encoding(entry), value)
         cdef int64_t growth = <int64_t>hooks.footprint(entry_encoding(entry), copy) - size
-        self.step_bytes += size
+        self.copied += size
         if growth <= self.room:
             self.room -= growth
             entry_set_pointer(entry, entry_encoding(entry), copy)
@@ -257,7 +279,6 @@ cdef class DefragPass:
     cdef void *_move(self, Pool *pool, void *block, size_t size) noexcept:
         self.moved += 1
         if self.zone is not None:
-            self.step_bytes += size
             return self.zone.move(pool, block, size)
         # malloc would return the block vacated last, from its thread cache. A realloc that has to
         # grow bypasses the cache, so the smallest blocks are grown and then cut back.

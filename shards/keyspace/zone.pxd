@@ -1,8 +1,11 @@
 """A range of the malloc heap that is being emptied, so that its pages can return to the kernel.
 
-malloc cannot be told where to allocate. A Zone therefore allocates all free chunks in its range
-("plugs" them), and keeps every block that is moved out of it. New blocks then land in the gaps
+malloc cannot be told where to allocate. A Zone therefore keeps every block that is moved out of its
+range, and every gap in the range that malloc offers instead. The copies thus land in the gaps
 elsewhere. When the Zone releases what it holds, the range becomes a few large free chunks.
+
+A collection of many blocks is copied by its own type, which takes whatever malloc offers. For
+those, a Zone can first allocate ("plug") all the gaps in its range, in O(free bytes of the heap).
 
 Contract
 1. Call `prepare` until it returns False, move the blocks, then call `release` until it does too.
@@ -24,14 +27,19 @@ cdef class Zone:
     cdef size_t wanted_pages
     cdef readonly size_t first_page     # of the range; pass it as the next Zone's `end_page`
     cdef uintptr_t start            # the address of that page
+    cdef size_t length              # no block beyond start + length is in the range
     cdef bint is_everything
     cdef int misses                 # consecutive plugs that came from released pages
-    cdef Pool pool                  # of the blocks in the next two lists
+    cdef Pool pool                  # of the blocks in the lists below
     cdef uint64_t pool_total
-    cdef void **held                # blocks in the range; the first word of each links to the next
+    # Blocks in the range, in one list per page so that they are freed in address order. The first
+    # word of each links to the next. A last list has those outside the heap.
+    cdef void ***held
+    cdef size_t held_page           # the lists below this one are empty
     cdef void **spare               # plugs outside the range, which are freed again
     cdef Buffer values              # of HeldValue
 
+    cdef size_t page_of(self, const void *address) noexcept
     cdef int state_of(self, const void *address) noexcept
     cdef bint contains(self, const void *block) noexcept
     # Copy `size` bytes of a block of `pool` to a new block outside the range, and keep the old one.

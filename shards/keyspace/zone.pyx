@@ -32,7 +32,8 @@ cdef enum:
     SORTING_BYTES = 1100            # a request that is too large for glibc's shortcuts
     SPLIT_BYTES = 32                # glibc splits a chunk only if this much remains
     MISSES_MAX = 3
-    RETRIES_MAX = 16
+    RETRIES_MAX = 1024              # gaps in the range that one move may use up
+    LISTS_PER_STEP = 4096
 
 cdef struct HeldValue:
     const TypeHooks *hooks
@@ -57,30 +58,42 @@ cdef bint free_some(Pool *pool, void ***head) noexcept:
     return block != NULL
 
 
+cdef uint64_t list_bytes(void **block) noexcept:
+    cdef uint64_t size = 0
+    while block != NULL:
+        size += malloc_usable_size(block)
+        block = <void **>block[0]
+    return size
+
+
 @cython.final
 cdef class Zone:
-    def __cinit__(self, size_t size, end_page=None, bint is_everything=False):
+    def __cinit__(self, size_t size, end_page=None, bint is_everything=False, bint plugs=False):
         self.pool.total = &self.pool_total
         self.heap_start = <uintptr_t>heap_start() & ~(page_bytes() - 1)
         self.page_count = (<uintptr_t>sbrk(0) - self.heap_start) // page_bytes()
         self.pages = <uint8_t *>calloc(self.page_count + 1, 1)
-        if self.pages == NULL:
+        self.held = <void ***>calloc(self.page_count + 1, sizeof(void **))
+        self.held_page = self.page_count + 1
+        if self.pages == NULL or self.held == NULL:
             raise MemoryError
         self.wanted_pages = size // page_bytes()
         self.first_page = self.page_count if end_page is None else min(end_page, self.page_count)
         self.is_everything = is_everything
-        self.misses = MISSES_MAX if is_everything else 0
+        self.length = <size_t>-1 if is_everything else 0
+        self.misses = 0 if plugs else MISSES_MAX
 
     def __dealloc__(self):
         while release_some(self):
             pass
         buffer_free(&self.values)
         free(self.pages)
+        free(self.held)
 
     def prepare(self) -> bool:
         if self.surveyed < self.page_count:
             survey(self)
-        elif self.wanted_pages and self.first_page:
+        elif self.wanted_pages and self.first_page and not self.is_everything:
             choose(self)
         elif self.misses < MISSES_MAX:
             plug(self)
@@ -91,26 +104,48 @@ cdef class Zone:
     def release(self) -> bool:
         return release_some(self)
 
+    def check(self) -> None:
+        cdef size_t page
+        cdef uint64_t size = list_bytes(self.spare)
+        cdef void **block
+        assert self.pages[self.page_count] == RELEASED, "a page beyond the heap"
+        for page in range(self.page_count + 1):
+            assert self.pages[page] <= IN_ZONE, "an unknown page state"
+            if self.pages[page] == IN_ZONE:
+                assert page >= self.first_page, "a page below the range"
+                assert self.contains(<void *>(self.heap_start + page * page_bytes())), "the bounds"
+            block = self.held[page]
+            assert block == NULL or page >= self.held_page, "a list that would not be released"
+            size += list_bytes(block)
+            while block != NULL:
+                assert self.page_of(block) == page, "a block in another page's list"
+                assert self.contains(block), "a held block outside the range"
+                block = <void **>block[0]
+        assert size == self.pool.bytes == self.pool_total, "the held bytes"
+        assert self.values.used % sizeof(HeldValue) == 0, "a partial value"
+
+    cdef size_t page_of(self, const void *address) noexcept:
+        return min((<uintptr_t>address - self.heap_start) // page_bytes(), self.page_count)
+
     cdef int state_of(self, const void *address) noexcept:
-        cdef size_t page = (<uintptr_t>address - self.heap_start) // page_bytes()
-        return self.pages[page] if page < self.page_count else RELEASED
+        return self.pages[self.page_of(address)]
 
     cdef bint contains(self, const void *block) noexcept:
         # Most blocks lie below the range, and are not worth a lookup.
-        return self.is_everything or (
-            <uintptr_t>block >= self.start and self.state_of(block) == IN_ZONE)
+        return <uintptr_t>block - self.start < self.length and (
+            self.is_everything or self.state_of(block) == IN_ZONE)
 
     cdef void *move(self, Pool *pool, void *block, size_t size) noexcept:
         cdef size_t usable = malloc_usable_size(block)
         cdef void *copy = pool_alloc(pool, size)
         for _ in range(<int>RETRIES_MAX):
-            if self.state_of(copy) == IN_ZONE:      # a gap that a command has just opened
+            if self.state_of(copy) == IN_ZONE:
                 hold(self, pool, copy)
                 copy = pool_alloc(pool, size)
             elif malloc_usable_size(copy) > usable:
                 # An unsplit chunk would raise used_memory, and a full cache would evict for it.
                 pool_free(pool, copy)
-                copy = pool_resize(pool, pool_alloc(pool, size + SPLIT_BYTES), size)
+                copy = pool_resize(pool, pool_alloc(pool, usable + SPLIT_BYTES), size)
             else:
                 break
         memcpy(copy, block, size)
@@ -125,9 +160,11 @@ cdef class Zone:
 
 
 cdef void hold(Zone zone, Pool *pool, void *block) noexcept:
-    pool_discharge(pool, malloc_usable_size(block))
-    pool_charge(&zone.pool, malloc_usable_size(block))
-    push(&zone.held, block)
+    cdef size_t size = malloc_usable_size(block), page = zone.page_of(block)
+    pool_discharge(pool, size)
+    pool_charge(&zone.pool, size)
+    push(&zone.held[page], block)
+    zone.held_page = min(zone.held_page, page)
 
 
 cdef void survey(Zone zone) noexcept:
@@ -148,6 +185,7 @@ cdef void choose(Zone zone) noexcept:
             zone.pages[zone.first_page] = IN_ZONE
             zone.wanted_pages -= 1
     zone.start = zone.heap_start + zone.first_page * page_bytes()
+    zone.length = (zone.page_count - zone.first_page) * page_bytes()
 
 
 cdef void plug(Zone zone) noexcept:
@@ -157,7 +195,10 @@ cdef void plug(Zone zone) noexcept:
     for _ in range(<int>BLOCKS_PER_STEP):
         block = pool_alloc(&zone.pool, PLUG_BYTES)
         state = zone.state_of(block)
-        push(&zone.held if state == IN_ZONE else &zone.spare, block)
+        if state == IN_ZONE:
+            hold(zone, &zone.pool, block)
+        else:
+            push(&zone.spare, block)
         if state != RELEASED:
             zone.misses = 0
             continue
@@ -168,11 +209,22 @@ cdef void plug(Zone zone) noexcept:
             return
 
 
+cdef bint free_held(Zone zone) noexcept:
+    """Free some blocks of the lowest page that has any. False if no page is left."""
+    for _ in range(<int>LISTS_PER_STEP):
+        if zone.held_page > zone.page_count:
+            return False
+        if free_some(&zone.pool, &zone.held[zone.held_page]):
+            break
+        zone.held_page += 1
+    return True
+
+
 cdef bint release_some(Zone zone) noexcept:
     cdef Pool detached = Pool(0, NULL, NULL)
     cdef const HeldValue *held
     if not zone.values.used:
-        return free_some(&zone.pool, &zone.spare) or free_some(&zone.pool, &zone.held)
+        return free_some(&zone.pool, &zone.spare) or free_held(zone)
     zone.values.used -= sizeof(HeldValue)
     held = <const HeldValue *>(zone.values.data + zone.values.used)
     held.hooks.free(&detached, held.encoding, held.value)

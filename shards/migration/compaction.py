@@ -21,6 +21,7 @@ from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
 from shards.keyspace.zone import Zone
 from shards.memory.heap import HeapSweep
+from shards.migration.slices import Slices
 
 CHUNK_HEADER_BYTES: Final = 8
 SLICE_SECONDS: Final = 0.002
@@ -36,8 +37,10 @@ REMAINDER_SHARE: Final = 1 / 4
 """This much of the excess is not worth another round, which visits every key."""
 PROGRESS_MIN: Final = 1 / 8
 """A round has failed if it returns less than this share of its range."""
+PLUGGED_SHARE_MIN: Final = 1 / 8
+"""A round plugs its gaps if collections of many blocks made up this share of the previous one."""
 FAILURES_MAX: Final = 4
-"""Consecutive failed rounds. Each tries a lower range, as the top may hold what cannot move."""
+"""Consecutive failed rounds. A range may hold what cannot move."""
 
 
 class Compactor:
@@ -46,6 +49,8 @@ class Compactor:
     def __init__(self, keyspace: Keyspace, limit: MemoryLimit) -> None:
         self._keyspace = keyspace
         self._limit = limit
+        self._end_page: int | None = None
+        self._plugs = False
         self.is_running = False
 
     def slack(self) -> int:
@@ -66,35 +71,42 @@ class Compactor:
             while self._keyspace.lazyfree_pending and time.monotonic() < until:  # noqa: ASYNC110
                 await asyncio.sleep(REST_SECONDS)
             await _run(HeapSweep().step)
-            end_page, failures = None, 0
+            failures = 0
             enough = goal + (self.slack() - goal) * REMAINDER_SHARE
             for _ in range(ROUNDS_MAX):
                 before = self.slack()
-                if before <= max(goal, enough) or failures == FAILURES_MAX or end_page == 0:
+                if before <= max(goal, enough) or failures == FAILURES_MAX:
                     return
                 size = min(before - goal, int(self._keyspace.used_memory * ZONE_SHARE_MAX), spare)
                 size = max(size + size // 4, ZONE_BYTES_MIN)
-                first_page = await self._empty(Zone(size, end_page))
-                has_failed = before - self.slack() < size * PROGRESS_MIN
-                failures = failures + 1 if has_failed else 0
-                end_page = first_page if has_failed else end_page
+                await self._empty(size)
+                failures = failures + 1 if before - self.slack() < size * PROGRESS_MIN else 0
         finally:
             self.is_running = False
 
-    async def _empty(self, zone: Zone) -> int:
-        """Move the keys out of `zone` and release its pages. Return its first page."""
+    async def _empty(self, size: int) -> None:
+        """Move the keys out of the next `size` resident bytes, and release their pages.
+
+        The ranges go down the heap and wrap around. Starting at the top each time would move the
+        same blocks again and again: those that fit no gap end up there.
+        """
+        zone = Zone(size, self._end_page, plugs=self._plugs)
         await _run(zone.prepare)
         room = max(self._limit.room() // 2, 0) if self._limit.maximum else sys.maxsize // 2
-        await _run(DefragPass(self._keyspace, zone=zone, room=room).step)
+        defrag = DefragPass(self._keyspace, zone=zone, room=room)
+        await _run(defrag.step)
+        self._plugs = defrag.copied > size * PLUGGED_SHARE_MIN
         await _run(zone.release)
         await _run(HeapSweep().step)
-        return zone.first_page
+        self._end_page = zone.first_page or None
 
 
 async def _run(step: Callable[[], bool]) -> None:
     """Call `step` in time slices, until it returns False."""
-    until = time.perf_counter() + SLICE_SECONDS
+    slices = Slices(SLICE_SECONDS, 1.0)
+    until = slices.begin()
     while step():
         if time.perf_counter() >= until:
+            slices.end()
             await asyncio.sleep(REST_SECONDS)
-            until = time.perf_counter() + SLICE_SECONDS
+            until = slices.begin()

@@ -43,6 +43,8 @@ def endless_steps(shard: Shard, moved: list[int], *, has_zone: bool) -> Iterator
         yield from iter(defrag.step, False)
         moved.append(defrag.moved)
         shard.keyspace.check()
+        if zone:
+            zone.check()
 
 
 @pytest.mark.parametrize("has_zone", [False, True])

@@ -1,0 +1,87 @@
+"""Compares blocks that are moved out of a Zone with a dictionary of their contents."""
+
+from __future__ import annotations
+
+import os
+from random import Random
+
+import pytest
+from tests.probes.zone import Blocks
+
+from shards.keyspace.zone import Zone
+
+ZONE_BYTES = 1 << 20
+HAS_HEAP = "asan" not in os.environ.get("LD_PRELOAD", "")  # its allocator leaves a Zone empty
+
+
+class Heap:
+    def __init__(self, seed):
+        self.rng, self.blocks, self.model = Random(seed), Blocks(), {}
+
+    def add(self):
+        data = self.rng.randbytes(self.rng.randint(1, self.rng.choice([24, 200, 200, 3000])))
+        block = self.blocks.add(data)
+        assert block not in self.model
+        self.model[block] = data
+        return block
+
+    def free(self, block):
+        assert self.blocks.read(block, len(self.model[block])) == self.model.pop(block)
+        self.blocks.free(block)
+
+    def empty(self, zone, *, is_everything):
+        """Move every block out of `zone`, between other allocations. Return how many moved."""
+        blocks, moved = self.blocks, set()
+        for step, block in enumerate(self.rng.sample(sorted(self.model), len(self.model))):
+            if self.rng.random() < 0.05:
+                self.free(block)
+                assert self.add() not in moved  # the Zone keeps what has left it
+            elif blocks.is_in(zone, block):
+                data, held, usable = self.model.pop(block), blocks.held_bytes(zone), blocks.usable
+                size, copy = usable(block), blocks.move(zone, block, len(data))
+                assert copy not in self.model
+                assert is_everything or not blocks.is_in(zone, copy)
+                assert usable(copy) <= size
+                assert blocks.held_bytes(zone) >= held + size
+                self.model[copy] = data
+                moved.add(block)
+            if step % 1000 == 0:
+                zone.check()
+        assert not moved & self.model.keys()
+        return len(moved)
+
+
+@pytest.mark.parametrize("kind", ["plain", "plugs", "everything"])
+@pytest.mark.parametrize("seed", range(2))
+def test_blocks_leave_the_zone_intact(seed, kind):
+    heap, end_page, moved = Heap(seed), None, 0
+    is_everything = kind == "everything"
+    for block in [heap.add() for _ in range(6000)][::7]:
+        heap.free(block)
+    for number in range(3):
+        # Other tests have used this heap, so find the blocks: the range must reach their middle.
+        size, middle = ZONE_BYTES, sorted(heap.model)[len(heap.model) // 2]
+        while True:
+            zone = Zone(size, end_page, is_everything=is_everything)
+            all(iter(zone.prepare, False))
+            if heap.blocks.is_in(zone, middle) or not zone.first_page:
+                break
+            end_page = zone.first_page
+        zone = Zone(size, end_page, is_everything=is_everything, plugs=kind == "plugs")
+        all(iter(zone.prepare, False))
+        zone.check()
+        moved += heap.empty(zone, is_everything=is_everything)
+        for step, _ in enumerate(iter(zone.release, False)):
+            if step % 50 == 0:
+                zone.check()
+            if number == 1 and step == 3:  # its destructor frees the rest
+                break
+        else:
+            assert heap.blocks.held_bytes(zone) == 0
+        del zone
+        end_page = None
+        assert heap.blocks.used_memory == sum(map(heap.blocks.usable, heap.model))
+    for block in list(heap.model):
+        heap.free(block)
+    assert heap.blocks.used_memory == 0
+    assert moved > 10 or not (HAS_HEAP or is_everything)
