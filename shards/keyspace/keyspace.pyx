@@ -78,29 +78,43 @@ cdef int64_t table_keys(const Table *table) noexcept nogil:
     return <int64_t>table.count + (table.old.count if table.old != NULL else 0)
 
 
-cdef int64_t hide_keys(Store *store, uint32_t slot, bint hidden) except -1:
-    """Leave the keys of a slot out of each database's sums, or don't; how many there are."""
+cdef inline int64_t hide_in(Database *database, uint32_t slot, bint hidden) noexcept:
+    """Leave the keys of a slot out of a database's sums, or don't; how many there are."""
     cdef int32_t sign = -1 if hidden else 1
-    cdef Database *database
-    cdef int64_t keys, total = 0
+    cdef int64_t expiring, keys = table_keys(database.keys[slot])
+    if set_hidden(database.keys_tree, slot, hidden) and keys:
+        fenwick_add(database.keys_tree, slot, sign * <int32_t>keys)
+        database.size += <uint64_t>(sign * keys)
+        if database.expiring != NULL:
+            expiring = table_keys(database.expiring[slot])
+            fenwick_add(database.expiring_tree, slot, sign * <int32_t>expiring)
+            database.expiring_size += <uint64_t>(sign * expiring)
+    return keys
+
+
+cdef int64_t hide_keys(Store *store, uint32_t slot, bint hidden) except -1:
+    """`hide_in` for each database."""
+    cdef int64_t total = 0
     cdef uint32_t number
     if slot >= <uint32_t>SLOTS:
         raise IndexError("no such slot")
     for number in range(store.database_count):
-        database = store.databases[number]
-        if database == NULL:
-            continue
-        keys = table_keys(database.keys[slot])
-        total += keys
-        if not set_hidden(database.keys_tree, slot, hidden) or keys == 0:
-            continue
-        fenwick_add(database.keys_tree, slot, sign * <int32_t>keys)
-        database.size += <uint64_t>(sign * keys)
-        if database.expiring != NULL:
-            keys = table_keys(database.expiring[slot])
-            fenwick_add(database.expiring_tree, slot, sign * <int32_t>keys)
-            database.expiring_size += <uint64_t>(sign * keys)
+        if store.databases[number] != NULL:
+            total += hide_in(store.databases[number], slot, hidden)
     return total
+
+
+cdef int hide_many(Store *store, slots, bint hidden) except -1:
+    """One database after the other: with hundreds, the opposite order misses every cache."""
+    cdef list ordered = sorted(slots)
+    cdef uint32_t number, slot
+    if ordered and not 0 <= ordered[0] <= ordered[len(ordered) - 1] < SLOTS:
+        raise IndexError("no such slot")
+    for number in range(store.database_count):
+        if store.databases[number] != NULL:
+            for slot in ordered:
+                hide_in(store.databases[number], slot, hidden)
+    return 0
 
 
 cdef void free_blob_later(void *reaper, Blob *blob) noexcept nogil:
@@ -417,15 +431,11 @@ cdef class Keyspace:
 
     def hide_slots(self, slots) -> None:
         """`hide_slot` for each of these. O(slots x databases)"""
-        cdef uint32_t slot
-        for slot in slots:
-            hide_keys(self.store, slot, True)
+        hide_many(self.store, slots, True)
 
     def show_slots(self, slots) -> None:
         """`show_slot` for each of these. O(slots x databases)"""
-        cdef uint32_t slot
-        for slot in slots:
-            hide_keys(self.store, slot, False)
+        hide_many(self.store, slots, False)
 
     # One key
 

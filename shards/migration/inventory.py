@@ -13,11 +13,15 @@ from protocol.slots import SLOTS
 from shards.execution.call.runner import Runner
 from shards.migration.compaction import Compactor
 from shards.migration.sizing import add_key_counts, measure_slot
+from shards.migration.slices import Slices
 
 STEP_SECONDS: Final = 0.001
-"""The longest time slice for migration work, before other work gets to run."""
+SHARE: Final = 1 / 4
+"""The shortest time slice for migration work, and its share of a longer wait (see Slices)."""
 DATABASES_AT_ONCE: Final = 16
 """The keys of this many databases are counted in one step."""
+DATABASE_BYTES: Final = 12 * SLOTS
+"""A table pointer and a counter per slot. A database has as much again for its TTLs."""
 PURGE_SECONDS_MAX: Final = 10.0
 """How long to wait for the search indexes to drop the documents that have left."""
 
@@ -25,11 +29,24 @@ PURGE_SECONDS_MAX: Final = 10.0
 async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]]:
     """Return a SlotSize's fields for each leading slot, until the total exceeds "bytes".
 
-    A slot that exceeds "largest" is measured only that far. O(keys in those slots)
+    An empty slot has no fields, and one that exceeds "largest" is measured only that far. O(keys in
+    those slots)
     """
     found: list[list[int]] = []
-    left, until = message["bytes"], time.perf_counter() + STEP_SECONDS
+    slices = Slices(STEP_SECONDS, SHARE)
+    left, until = message["bytes"], slices.begin()
+
+    async def next_slice() -> float:
+        slices.end()
+        await asyncio.sleep(0)
+        return slices.begin()
+
     for slot in message["slots"]:
+        if time.perf_counter() >= until:
+            until = await next_slice()
+        if not runner.keyspace.slot_databases(slot):
+            found.append([])
+            continue
         size = documents = element = whole = 0
         for step in measure_slot(runner.keyspace, slot, message["streams"], message["pieces"]):
             size, documents = size + step[0], documents + step[1]
@@ -37,8 +54,7 @@ async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]
             if size > message["largest"]:
                 break
             if time.perf_counter() >= until:
-                await asyncio.sleep(0)
-                until = time.perf_counter() + STEP_SECONDS
+                until = await next_slice()
         found.append([size, documents, element, whole])
         left -= size
         if left < 0:
@@ -84,7 +100,13 @@ async def memory_of(runner: Runner, compactor: Compactor | None) -> ShardMemory:
         if time.monotonic() > until:
             break
         await asyncio.sleep(STEP_SECONDS)
+    keyspace = runner.keyspace
+    arrays = sum(
+        bool(keyspace.size(number)) + bool(keyspace.expiring_size(number))
+        for number in range(runner.context.databases)
+    )
     return {
+        "databases": arrays * DATABASE_BYTES,
         "slack": compactor.slack() if compactor else 0,
         "indexes": limit.search_bytes,
         "maximum": limit.maximum,

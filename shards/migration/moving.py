@@ -90,9 +90,10 @@ from shards.execution.state.memory_limit import TransitAccount
 from shards.lane.effects import TO_AOF
 from shards.migration.compaction import Compactor
 from shards.migration.following import Following
-from shards.migration.inventory import STEP_SECONDS, count_keys, measure_slots, memory_of
+from shards.migration.inventory import SHARE, STEP_SECONDS, count_keys, measure_slots, memory_of
 from shards.migration.leaving import Changes
 from shards.migration.sizing import measure_slot
+from shards.migration.slices import Slices
 
 BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
 """The target size of the key data in one message."""
@@ -189,6 +190,7 @@ class Leaving:
         self.sealed = False
         self.keys_at_once = self.piece_bytes_max = sys.maxsize
         self.oversized: tuple[int, int] | None = None  # the slot and size of a larger piece
+        self.slices = Slices(STEP_SECONDS, SHARE)
         self.steps = self._steps()
 
     def close(self) -> None:
@@ -241,10 +243,10 @@ class Leaving:
     def load(self, bytes_max: int, *, all_there_are: bool) -> None:
         """Serialize about `bytes_max` bytes of the next keys to send, into `self.parts`. O(keys)
 
-        Normally this also stops after STEP_SECONDS or `self.keys_at_once` keys. `all_there_are`
+        Normally this also stops after a time slice or `self.keys_at_once` keys. `all_there_are`
         lifts those two limits, for the last keys before the slots change owner.
         """
-        until = time.perf_counter() + STEP_SECONDS
+        until = self.slices.begin()
         cargo = self.cargo
         keys, unfinished = cargo.keys, self.unfinished
         while next(self.steps):
@@ -256,6 +258,7 @@ class Leaving:
             if is_enough and not all_there_are:
                 break
         self.parts = split_chunks(self._with_omissions(cargo.take()), PLACE_BYTES)
+        self.slices.end()
 
     def _with_omissions(self, items: bytes) -> bytes:
         """Add a record for each document in `items` that the target must not index in full."""
@@ -417,6 +420,7 @@ class Moving:
         self._hidden: set[int] = set()  # slots whose keys are not counted
         self._doomed: deque[int] = deque()  # hidden slots whose keys are queued for deletion
         self._rest = (0, 0)  # where deletion resumes in the first slot of `_doomed`
+        self._deleting = Slices(STEP_SECONDS, SHARE)
         self._freed: asyncio.Event | None = None  # set whenever a slot has been emptied
         # The number of flushes and swaps when the import began, or -1 if there is no import.
         self._exchanges = -1
@@ -528,11 +532,11 @@ class Moving:
             case "slots-size":
                 return self._size(message["slots"])
             case "slots-put":
-                began = time.perf_counter()
+                began = time.thread_time()  # being preempted is no reason for smaller steps
                 with self._context.effects.only(TO_AOF), self._incoming:
                     if not self._put(message):
                         return 0
-                rate = message["bytes"] / max(time.perf_counter() - began, 1e-6)
+                rate = message["bytes"] / max(time.thread_time() - began, 1e-6)
                 size = max(int(rate * PUT_SECONDS), PUT_BYTES_MIN)
                 waits = message.get("indexed") and self._context.search is not None
                 return self._await_indexing(size) if waits else size
@@ -880,7 +884,7 @@ class Moving:
         if self._executor.locks.has_whole:  # a rollback could restore flushed keys
             self._call_later(RETRY_SECONDS, self._delete_some)
             return
-        until = time.perf_counter() + STEP_SECONDS
+        until = self._deleting.begin()
         self._runner.refresh_time()
         while self._doomed:
             with self._context.effects.only(TO_AOF), self._garbage:
@@ -893,6 +897,7 @@ class Moving:
             self._rest = left or (0, 0)
             if time.perf_counter() >= until:
                 break
+        self._deleting.end()
         if self._doomed:
             self._call_later(0, self._delete_some)
         else:

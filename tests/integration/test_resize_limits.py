@@ -132,6 +132,10 @@ def test_keys_of_many_databases_move(own_server):
         for database in range(100):
             client.pipeline([("SELECT", database), ("MSET", *range(20))])
         digest = client.call("DEBUG", "DIGEST")
+        limit(client, "allkeys-lru", 10 * MIB)  # the new shard needs 19 MiB for its databases
+        assert "databases would outgrow maxmemory" in resize(client, 2)["error"]
+        assert resize(client, 1)["shards"] == 1
+        limit(client, "allkeys-lru", 21 * MIB)
         resized(server, 2)
         assert client.call("DEBUG", "DIGEST") == digest
         assert sum(json.loads(client.call("SHARDIS", "SLOT-KEYS").split(b"\r\n")[1])) == 1000

@@ -13,7 +13,7 @@ from router.control.replication import role
 from router.control.supervisor import requests
 from router.control.topology.slot_migration import copier, cutover, mover
 from sessions.host import clients
-from shards.migration import moving
+from shards.migration import moving, slices
 from tests.sim.clock import Clock
 
 WORK_SECONDS = 0.00002  # how far perf_counter advances with each call
@@ -26,9 +26,9 @@ def simulated_time(monkeypatch):
     def use(clock):
         create(clock)
         time.monotonic = time.time = lambda: clock.now_us / 1e6
-        time.perf_counter = itertools.count(0, WORK_SECONDS).__next__
+        time.perf_counter = time.thread_time = itertools.count(0, WORK_SECONDS).__next__
 
     monkeypatch.setattr(Clock, "__init__", use)
     replication = served, full_sync, replicas, replicator, connection, link, role, requests
-    for module in (copier, cutover, mover, moving, clients, *replication):
+    for module in (copier, cutover, mover, moving, slices, clients, *replication):
         monkeypatch.setattr(module, "time", time)

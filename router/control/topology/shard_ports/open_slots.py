@@ -111,7 +111,8 @@ class OpenSlots:
 
         O(open slots)
         """
-        return slot == self._opening or any(slot == one for _, one in self._states)
+        states = self._states  # usually none, and a move asks about thousands of slots
+        return slot == self._opening or (bool(states) and any(slot == one for _, one in states))
 
     def has_open(self, node: int, *, gives: bool) -> bool:
         """Return whether `node` has a migrating slot (if `gives`) or an importing one (if not).

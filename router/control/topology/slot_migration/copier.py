@@ -24,7 +24,11 @@ REMAINING_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
 IDLE_COMMANDS_MAX: Final = 10
 """Copying is throttled if the source runs more commands than this between two steps."""
 REST_FACTOR: Final = 3.0
-"""When throttled, copying sleeps this many times as long as it works."""
+WORK_SECONDS_MAX: Final = 0.003
+"""When throttled, copying sleeps REST_FACTOR times as long as a step took, up to WORK_SECONDS_MAX.
+
+Beyond that, the step has mostly waited for the clients' commands.
+"""
 REST_SECONDS_MAX: Final = 0.2
 """The longest sleep of a rate-limited job between checks for cancellation."""
 LOCKED_SECONDS: Final = 0.001
@@ -43,6 +47,14 @@ def _require_small_pieces(found: dict[str, Any]) -> None:
     if "oversized" in found:
         slot, size = found["oversized"]
         raise Immovable([slot], too_slow(slot, size))
+
+
+def _yields(job: Job, giver: Child, commands: int, before: int) -> bool:
+    """Whether to throttle the copy, given the source's command count now and a step earlier.
+
+    An automatic merge is not throttled, because its clients are slowed down until it ends.
+    """
+    return 0 <= before < commands - IDLE_COMMANDS_MAX and not (job.is_automatic and giver.leaving)
 
 
 class Copier:
@@ -97,10 +109,10 @@ class Copier:
                     if locked_polls >= LOCKED_POLLS_MAX and left <= LOCKED_BYTES_MAX:
                         break
                     await asyncio.sleep(LOCKED_SECONDS)
-                elif (
-                    rests and not hurries and 0 <= commands < found["commands"] - IDLE_COMMANDS_MAX
-                ):
-                    await asyncio.sleep(REST_FACTOR * (time.monotonic() - began))
+                elif rests and not hurries and _yields(job, giver, found["commands"], commands):
+                    await asyncio.sleep(
+                        REST_FACTOR * min(time.monotonic() - began, WORK_SECONDS_MAX)
+                    )
                 commands = found["commands"]
             if kept is not None and not await kept:
                 raise Lost(EMPTIED)

@@ -5,7 +5,7 @@ Before each batch, the source measures its slots, and the batch is cut to fit:
 - The free memory of the container or machine, since the keys exist twice until the cutover.
 - transit-memory-budget, plus the unused part of maxmemory.
 - With search indexes, the unused part of maxmemory alone. Each shard has its own vocabulary, so
-  the indexes grow for good.
+  the indexes grow for good. So does each database that is new to the target.
 
 A slot that does not fit by itself, or has a value that cannot be copied in short steps, stays where
 it is (Immovable). The memory that the moved keys leave behind on the source is *slack*. The source
@@ -45,6 +45,8 @@ such a piece whole, several times over."""
 WAIT_SECONDS_MAX: Final = 5.0
 WAIT_SECONDS: Final = 0.1
 """How long to wait for memory to become free, and how often to check."""
+MEMORY_CHECK_SECONDS: Final = 0.05
+"""How often a running batch checks the free memory."""
 SMALL_SHARD_BYTES: Final = knob("move-small-shard-bytes", 64 << 20, lowest=0)
 """A shard is small up to this size. Until the cutover, a batch's keys use memory on both shards."""
 BATCH_BYTES_MIN: Final = 4 << 20
@@ -53,6 +55,8 @@ BATCH_SHARE: Final = 1 / 32
 SLACK_SHARE: Final = 1 / 24
 SLACK_BYTES_MIN: Final = knob("move-slack-bytes", 8 << 20, lowest=0)
 """The source compacts once its slack has grown by both this and SLACK_SHARE of the data."""
+NEGLIGIBLE_BYTES: Final = SLACK_BYTES_MIN // 8
+"""Until this much has left a shard, a move does not wait for it to be freed."""
 BASELINE_SECONDS: Final = 60.0
 """Moves that follow each other within this time share one allowance for slack."""
 ELEMENT_BYTES_MAX: Final = 16 << 20
@@ -66,6 +70,8 @@ INDEX_SHARE_MIN: Final = 0.001
 """Indexes below this share of maxmemory are within the precision of the limit, and are ignored."""
 HEADROOM_SHARE: Final = 0.01
 """The share of maxmemory that growing indexes must leave free."""
+DATABASES_BYTES_MIN: Final = 2 << 20
+"""New databases are ignored up to the larger of this and HEADROOM_SHARE of maxmemory."""
 
 NO_FREE_MEMORY: Final = (
     "there is not enough free memory to move slots; raise the container's memory limit, or lower "
@@ -75,20 +81,27 @@ NO_ROOM_FOR_INDEXES: Final = (
     "the search indexes could outgrow maxmemory, because each shard has its own vocabulary; raise "
     "maxmemory"
 )
+NO_ROOM_FOR_DATABASES: Final = (
+    "the databases would outgrow maxmemory, because each takes up to 0.4 MB on every shard; raise "
+    "maxmemory"
+)
 
 
 class SlotSize(NamedTuple):
     """The memory of a slot's keys, in bytes."""
 
-    total: int
-    documents: int  # of the keys that a search index could cover
-    element: int  # the largest piece of a collection: a few elements, or a stream's groups
-    whole: int  # the largest value that cannot be copied in pieces
+    total: int = 0
+    documents: int = 0  # of the keys that a search index could cover
+    element: int = 0  # the largest piece of a collection: a few elements, or a stream's groups
+    whole: int = 0  # the largest value that cannot be copied in pieces
 
     @property
     def buffers(self) -> int:
         """The temporary memory that it takes to copy the largest piece."""
         return max(self.element, self.whole) * PIECE_FACTOR
+
+
+EMPTY: Final = SlotSize()
 
 
 @dataclass(slots=True)
@@ -109,9 +122,13 @@ def spare_memory() -> int:
     return free_memory_bytes() - _reserve()
 
 
-def is_memory_critical() -> bool:
-    """Whether half of the reserve is gone too, so that a running copy must be aborted."""
-    return spare_memory() < -_reserve() // 2
+async def watch_memory(job: Job) -> None:
+    """Tell `job` to abort its copy whenever half of the reserve is gone too. Runs forever."""
+    await asyncio.sleep(MEMORY_CHECK_SECONDS)
+    critical = _reserve() // 2
+    while True:
+        job.is_short_of_memory = free_memory_bytes() < critical
+        await asyncio.sleep(MEMORY_CHECK_SECONDS)
 
 
 def _reserve() -> int:
@@ -187,7 +204,7 @@ class Limits:
             streams=not is_optional,
             pieces=True,
         )
-        return [SlotSize(*sizes) for sizes in await ask(giver, request)]
+        return [SlotSize(*sizes) if sizes else EMPTY for sizes in await ask(giver, request)]
 
     def _obstacle(
         self, slot: int, size: SlotSize, room: int, spare: int, *, is_forced: bool
@@ -212,12 +229,17 @@ class Limits:
 
         It would probably be refused halfway, after using up the memory that clients need.
         """
-        if spare_memory() < added * PROCESS_BYTES + self._used * (BATCH_SHARE + SLACK_SHARE):
-            return "there is not enough free memory"
         shards = self._supervisor.shards if added else []
-        for memory in await self._supervisor.ask(shards, {"op": "slots-memory"}):
-            if memory and _index_room(memory) < memory["indexes"]:
+        found = list(filter(None, await self._supervisor.ask(shards, {"op": "slots-memory"})))
+        databases = added * max((memory["databases"] for memory in found), default=0)
+        moving = self._used * (BATCH_SHARE + SLACK_SHARE)
+        if spare_memory() < added * PROCESS_BYTES + databases + moving:
+            return "there is not enough free memory"
+        for memory in found:
+            if _index_room(memory) < memory["indexes"]:
                 return NO_ROOM_FOR_INDEXES
+            if not _has_room_for_databases(memory, databases):
+                return NO_ROOM_FOR_DATABASES
         return None
 
     async def require_all(self, giver: Child, slots: list[int], *, is_automatic: bool) -> None:
@@ -227,7 +249,7 @@ class Limits:
         if spare <= 0:
             raise Refused(NO_FREE_MEMORY)
         for slot, size in zip(slots, sizes, strict=True):
-            if why := self._obstacle(slot, size, room, spare, is_forced=False):
+            if size.total and (why := self._obstacle(slot, size, room, spare, is_forced=False)):
                 raise Refused(why)
 
     async def fit_optional(self, job: Job, giver: Child, slots: list[int]) -> bool:
@@ -249,8 +271,11 @@ class Limits:
 
         Raises Immovable for the first slot, Refused and Lost.
         """
-        await self._memory(taker)
+        present = (await self._memory(taker))["databases"]
         memory = await self._memory(giver)
+        # A departing shard's exit frees as much as the target needs.
+        if not (giver.leaving or _has_room_for_databases(memory, memory["databases"] - present)):
+            raise Refused(NO_ROOM_FOR_DATABASES)
         if self._is_over_allowance(giver):
             raise Refused(
                 f"{giver.name} cannot release the memory of the keys that have moved; run "
@@ -268,6 +293,9 @@ class Limits:
         sizes = await self._measure(giver, slots, bytes_max)
         count = total = documents = buffers = 0
         for slot, size in zip(slots, sizes, strict=False):
+            if size is EMPTY:
+                count += 1
+                continue
             why = self._obstacle(slot, size, room, spare, is_forced=job.is_forced)
             documents, buffers = documents + size.documents, max(buffers, size.buffers)
             is_full = total + size.total > min(bytes_max, (spare - buffers) / COPY_FACTOR)
@@ -280,10 +308,11 @@ class Limits:
             count, total = count + 1, total + size.total
         return count, total
 
-    def moved(self, giver: Child, size: int) -> None:
-        """Record that `size` bytes of data have left shard `giver`."""
+    def moved(self, giver: Child, size: int) -> bool:
+        """Record that `size` bytes have left shard `giver`. Return whether to `reclaim` now."""
         if baseline := self._baselines.get((giver.index, giver.epoch)):
             baseline.moved += size
+        return baseline is not None and baseline.moved > NEGLIGIBLE_BYTES
 
     async def _memory(self, shard: Child) -> ShardMemory:
         """Ask `shard` for its memory, and update its baseline. Raises Lost."""
@@ -317,6 +346,12 @@ class Limits:
                 reply.cancel()
             await self._memory(giver)
         baseline.stubborn = baseline.growth if baseline.growth > tolerated else 0
+
+
+def _has_room_for_databases(memory: ShardMemory, size: int) -> bool:
+    """Whether databases that are new to their shards may take `size` bytes of maxmemory."""
+    ignored = max(DATABASES_BYTES_MIN, memory["maximum"] * HEADROOM_SHARE)
+    return not memory["maximum"] or size <= max(memory["room"], ignored)
 
 
 def _index_room(memory: ShardMemory) -> int:

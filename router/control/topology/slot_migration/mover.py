@@ -63,7 +63,7 @@ from router.control.topology.slot_migration.limits import (
     SMALL_SHARD_BYTES,
     Limits,
     SlotSize,
-    is_memory_critical,
+    watch_memory,
 )
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import SlotPauses
@@ -85,8 +85,7 @@ OPTIONAL_RETRY_SECONDS: Final = 0.25
 HOT_BYTES_MAX: Final = 8 << 20
 """An automatic move leaves a slot in which clients keep overwriting more than this."""
 PROBE_SECONDS: Final = 0.01
-MEMORY_CHECK_SECONDS: Final = 0.05
-"""How often a job measures its shards' response time, and checks the free memory."""
+"""How often a job measures its shards' response time."""
 ASK_SECONDS_MAX: Final = 5.0
 JOBS_KEPT: Final = 100
 """The number of jobs kept for status queries. Unfinished jobs are never dropped."""
@@ -357,8 +356,7 @@ class SlotMover:
                 count, size = await self.limits.fit(job, giver, taker, slots)
                 job.is_short_of_memory = False
                 await self._try(job, source, slots[:count])
-            if self.owners[slots[0]] != source:
-                self.limits.moved(giver, size)
+            if self.owners[slots[0]] != source and self.limits.moved(giver, size):
                 with contextlib.suppress(Lost):  # wait until the source has freed the moved keys
                     await ask(giver, {"op": "slots-size", "slots": slots[:count]})
                     await self.limits.reclaim(job, giver)
@@ -391,12 +389,7 @@ class SlotMover:
                         job.early_wait = max(job.early_wait, clock() - began)
                 await asyncio.sleep(PROBE_SECONDS)
 
-        async def check_memory() -> None:
-            while True:
-                await asyncio.sleep(MEMORY_CHECK_SECONDS)
-                job.is_short_of_memory = is_memory_critical()
-
-        await asyncio.gather(check_memory(), *map(time_reply, shards))
+        await asyncio.gather(watch_memory(job), *map(time_reply, shards))
 
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
         """Make the moved keys count towards maxmemory on shard `taker` instead of `giver`.

@@ -1,6 +1,7 @@
-"""How long a slot migration keeps retrying to copy a key that is always locked."""
+"""How a slot migration retries locked keys, and yields to clients."""
 
 import asyncio
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -31,3 +32,28 @@ def test_only_a_large_key_is_waited_for(monkeypatch, size, polls):
     holds = SimpleNamespace(held=None)
     assert asyncio.run(copier.Copier(holds).copy(job, None, None, 3600)) == size
     assert len(asked) == polls
+
+
+@pytest.mark.parametrize("is_automatic", [False, True])
+@pytest.mark.parametrize("is_merge", [False, True])
+def test_a_busy_source_gets_short_rests_except_in_an_automatic_merge(
+    monkeypatch, is_automatic, is_merge
+):
+    steps, rests = iter(range(4)), []
+
+    async def ask(shard, message):
+        step = next(steps)
+        found = {"void": False, "bytes": 0, "listed": False, "left": 0, "hurries": False}
+        return {**found, "commands": 100 * step, "done": step == 3}
+
+    async def rest(seconds):
+        rests.append(seconds)
+
+    monkeypatch.setattr(copier, "ask", ask)
+    monkeypatch.setattr(copier, "time", SimpleNamespace(monotonic=count().__next__))
+    monkeypatch.setattr(copier.asyncio, "sleep", rest)
+    job = Job(1, [0], 1, 1, "moving", is_automatic=is_automatic)
+    copy = copier.Copier(SimpleNamespace(held=None)).copy
+    asyncio.run(copy(job, SimpleNamespace(leaving=is_merge), None, 3600))
+    longest = copier.REST_FACTOR * copier.WORK_SECONDS_MAX
+    assert rests == ([] if is_automatic and is_merge else [longest] * 2)

@@ -20,7 +20,7 @@ USED = 1024 * MB
 class Rig:
     def __init__(self, monkeypatch):
         self.sizes = [[MB, 0, 0, 0] for _ in range(512)]
-        self.memory = {"slack": 50 * MB, "indexes": 0, "maximum": 0, "room": 0}
+        self.memory = {"slack": 50 * MB, "indexes": 0, "databases": 0, "maximum": 0, "room": 0}
         self.spare, self.can_compact, self.compactions = USED, True, 0
         self.shard = SimpleNamespace(index=0, epoch=0, name="shard 0", leaving=False)
         self.target, self.target_slack = SimpleNamespace(index=1, epoch=0), 50 * MB
@@ -42,7 +42,7 @@ class Rig:
 
     async def ask(self, shard, message):
         if shard is self.target:
-            return {"slack": self.target_slack}
+            return {"slack": self.target_slack, "databases": 0}
         if message["op"] == "slots-measure":
             return [self.sizes[slot] for slot in message["slots"]]
         if message["op"] == "slots-compact":
@@ -162,3 +162,18 @@ def test_indexes_must_not_outgrow_maxmemory(rig):
     rig.memory["room"] = 30 * MB
     with pytest.raises(Refused, match="raise maxmemory"):
         rig.fit()
+
+
+def test_empty_slots_join_a_batch_up_to_the_next_obstacle(rig):
+    rig.sizes = [[] for _ in range(512)]
+    assert rig.fit() == 512
+    rig.sizes[100] = [20 * MB, 0, 20 * MB, 0]
+    assert rig.fit() == 100
+    with pytest.raises(Immovable):
+        rig.fit(100)
+
+
+def test_a_move_waits_for_the_source_only_once_enough_has_left(rig):
+    rig.fit()
+    assert not rig.limits.moved(rig.shard, limits.NEGLIGIBLE_BYTES)
+    assert rig.limits.moved(rig.shard, 1)
