@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import os
 import signal
 import sys
@@ -198,6 +199,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     pidfile = write_pidfile(pidfile)
     code = 1
     try:
+        gc.disable()  # the imports leave little garbage, and are collected before the first fork
         from router.control.assembly import Startup
         from router.control.server import serve
 
@@ -206,6 +208,8 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         except UsersError as error:
             logger.critical("Aborting startup because of ACL errors: %s", error)
             return 1
+        finally:
+            gc.enable()
         with contextlib.ExitStack() as stack:
             try:
                 directory = stack.enter_context(private_directory())
