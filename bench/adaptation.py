@@ -22,7 +22,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -87,6 +87,7 @@ def shape_of(server: Server) -> dict[str, Any]:
 class Matrix:
     options: argparse.Namespace
     folder: Path
+    single: Server = field(init=False)  # the reference, with one shard
 
     @contextmanager
     def started(self, shards: int, data: Path | None = None) -> Iterator[Server]:
@@ -122,7 +123,8 @@ class Matrix:
             late = time.monotonic() - began
             if shape_of(server)["shards"] == 1:  # nothing to compare but noise
                 return True, f"1 shard{f', {late:.0f} s late' * (late >= 1)}"
-            with self.started(1) as single, application(single) as drive_single:
+            call(single := self.single, ("FLUSHDB", "SYNC"))
+            with application(single) as drive_single:
                 drive_single(self.options.seconds)
                 pairs = [
                     (self.measure(server, drive), self.measure(single, drive_single))
@@ -141,15 +143,21 @@ class Matrix:
     def run(self, applications: dict[str, Application]) -> bool:
         cells: dict[str, list[tuple[bool, str]]] = {name: [] for name in applications}
         columns: dict[tuple[int, str], tuple[list[str], Path]] = {}
+
+        def fill(name: str, server: Server) -> None:
+            shards = shape_of(server)["shards"]
+            cells[name].append(self.cell(applications[name], server))
+            print(f"{name}, from {shards}: {cells[name][-1][1]}", file=sys.stderr)
+
         with self.started(0) as server:
             new = self.keep(server)
             first = 1, shape_of(server)["groups"]
             columns[first] = ["a new server"], new
             call(server, ("DEBUG", "RESHAPE", str(max(shape_of(server)["max"], 2))))
             columns[0, ""] = [FORCED], self.keep(server)
-        for name, application in applications.items():
+        for name in applications:
             with self.started(0, new) as server:
-                cells[name].append(self.cell(application, server))
+                fill(name, server)
                 shape = shape_of(server)
                 if (state := (shape["shards"], shape["groups"])) not in columns:
                     columns[state] = [], self.keep(server)
@@ -158,12 +166,21 @@ class Matrix:
         titles[0] += ", or any other workload"
         print("| Workload, after: | " + " | ".join(titles) + " |")
         print("| ---" * (len(titles) + 1) + " |")
-        for name, application in applications.items():
-            for _, data in list(columns.values())[1:]:
+        for _, data in list(columns.values())[1:]:
+            waiting = list(applications)
+            while waiting:
+                # A server goes on to the next workload as long as it has the column's shape.
                 with self.started(0, data) as server:
-                    cells[name].append(self.cell(application, server))
-            texts = (text if is_met else f"**{text}**" for is_met, text in cells[name])
-            print(f"| {name} | " + " | ".join(texts) + " |", flush=True)
+                    shards = shape_of(server)["shards"]
+                    while waiting and shape_of(server)["shards"] == shards:
+                        name = waiting.pop(0)
+                        call(server, ("FLUSHDB", "SYNC"))
+                        fill(name, server)
+                        if shards == 1:  # a veto would put off the next one's split
+                            break
+        for name, row in cells.items():
+            texts = (text if is_met else f"**{text}**" for is_met, text in row)
+            print(f"| {name} | " + " | ".join(texts) + " |")
         return all(is_met for row in cells.values() for is_met, _ in row)
 
 
@@ -199,7 +216,9 @@ def main() -> int:
             applications["nchan"] = partial(publishing, options.nginx, options.nchan)
         if options.cases:
             applications = {name: applications[name] for name in options.cases.split(",")}
-        return 0 if Matrix(options, Path(folder)).run(applications) else 1
+        matrix = Matrix(options, Path(folder))
+        with matrix.started(1) as matrix.single:
+            return 0 if matrix.run(applications) else 1
 
 
 if __name__ == "__main__":
