@@ -14,7 +14,7 @@ import asyncio
 import time
 from dataclasses import dataclass
 from functools import partial
-from itertools import groupby
+from itertools import compress, groupby
 from typing import Final
 
 from protocol.commands import Command, F
@@ -152,13 +152,16 @@ class LinkedAppends:
         await self._run(group)
 
     def _add_followers(self, member: Member, kind: str, count_max: int) -> None:
-        by_id, calls = self._services.native_table.table.by_id, member.calls
+        table, calls = self._services.native_table, member.calls
+        by_id = table.table.by_id
         may_refresh = kind == APPEND and not self._services.context.coordinator.orders_events
 
         def take(id: int, args: list[bytes]) -> bool:
             command = by_id[id]
             if command.name in REFRESHES:  # of the previous key, and with a TTL that keeps it
                 fits = may_refresh and args[1] == calls[-1][1][1] and b"1" <= args[2][:1] <= b"9"
+            elif kind == APPEND:
+                fits = appends(table, id)
             else:
                 fits = self._kind_of(command, args) == kind
             if fits:
@@ -201,17 +204,17 @@ class LinkedAppends:
             raise Rejected(OUT_OF_MEMORY)
         if command.name in KINDS:
             return await _change_rules(shards, calls)
-        adds = [call for call in calls if not _is_refresh(call)]
+        is_refresh = [command.name in REFRESHES for command, _ in calls]
+        adds = [call for call, refreshes in zip(calls, is_refresh, strict=True) if not refreshes]
         needs.announced = moving_keys(self._services.native_table, adds)
         keys = [args[1] for call in adds for args in single_key_calls(*call)]
         self.count += len(keys)
-        needs.keys = dict.fromkeys(
-            [*keys, *(args[1] for _, args in filter(_is_refresh, calls))], True
-        )
+        keys += [args[1] for _, args in compress(calls, is_refresh)]
+        needs.keys = dict.fromkeys(keys, True)
         for key in needs.announced:
             needs.keys.update(dict.fromkeys(self._destinations.get(key, ()), True))
         # Appends do not change TTLs, so all refreshes can run after them, in one round trip.
-        order = sorted(range(len(calls)), key=lambda at: _is_refresh(calls[at]))
+        order = sorted(range(len(calls)), key=is_refresh.__getitem__)
 
         async def attempt() -> list[bytes]:
             shards.transaction.begin_undo()
@@ -267,7 +270,7 @@ def _is_refresh(call: Call) -> bool:
 
 def _may_refresh_missing_key(calls: list[Call], replies: list[bytes]) -> bool:
     """Whether a refresh follows a failed append. A later append may then have created its key."""
-    return any(
+    return b"-" in b"".join(replies) and any(
         _is_refresh(call) and (is_error(before) or b"\n-" in before)
         for call, before in zip(calls[1:], replies, strict=False)
     )

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 import msgpack
@@ -37,6 +37,7 @@ from shards.modules.timeseries.model import Links
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
+    from shards.modules.timeseries.view import SeriesView
 
 Args = list[bytes]
 
@@ -54,6 +55,14 @@ class Plan:
 
 
 _plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS.LINKED
+
+
+@cache
+def views() -> type[SeriesView]:
+    """Import the native code on first use. An import in each call would slow small commands."""
+    from shards.modules.timeseries.view import SeriesView
+
+    return SeriesView
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
@@ -128,11 +137,9 @@ def local_links(ctx: Context, key: bytes) -> bytes:
     Return NO_SERIES if this shard has no such key, and OTHER_TYPE if it is not a time series. The
     lookup does not count as an access to the key.
     """
-    from shards.modules.timeseries.view import SeriesView
-
     if not is_here(ctx, key):
         return NO_SERIES
-    if (series := SeriesView.find(ctx, key)) is not None:
+    if (series := views().find(ctx, key)) is not None:
         return series.links
     return NO_SERIES if ctx.type(key, counted=False) is None else OTHER_TYPE
 

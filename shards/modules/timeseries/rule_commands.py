@@ -30,15 +30,11 @@ READ: Final = Keys(1, flags="RO access")
 
 
 def _open(ctx: Context, key: bytes) -> SeriesView:
-    from shards.modules.timeseries.view import SeriesView
-
-    return SeriesView.open(ctx, key, write=True)
+    return peers.views().open(ctx, key, write=True)
 
 
 def _find(ctx: Context, key: bytes) -> SeriesView | None:
-    from shards.modules.timeseries.view import SeriesView
-
-    return SeriesView.find(ctx, key, write=True)
+    return peers.views().find(ctx, key, write=True)
 
 
 def _parse_rule(args: list[bytes]) -> Rule:
@@ -137,9 +133,7 @@ def links(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.RULES", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return each key's compaction destinations (nil if not a series), as MessagePack. O(rules)"""
-    from shards.modules.timeseries.view import SeriesView
-
-    found = (SeriesView.find(ctx, key) for key in args[1:])
+    found = (peers.views().find(ctx, key) for key in args[1:])
     reply.bulk(msgpack.packb([series and series.destinations for series in found]))
 
 
