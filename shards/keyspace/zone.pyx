@@ -212,7 +212,7 @@ cdef void plug(Zone zone) noexcept:
 cdef bint free_held(Zone zone) noexcept:
     """Free some blocks of the lowest page that has any. False if no page is left."""
     for _ in range(<int>LISTS_PER_STEP):
-        if zone.held_page > zone.page_count:
+        if zone.held == NULL or zone.held_page > zone.page_count:
             return False
         if free_some(&zone.pool, &zone.held[zone.held_page]):
             break

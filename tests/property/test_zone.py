@@ -11,6 +11,7 @@ from tests.probes.zone import Blocks
 from shards.keyspace.zone import Zone
 
 ZONE_BYTES = 1 << 20
+GIVEN_UP_BYTES = 1024 * 24  # after this many gaps in the range, a move takes the next one
 HAS_HEAP = "asan" not in os.environ.get("LD_PRELOAD", "")  # its allocator leaves a Zone empty
 
 
@@ -40,8 +41,9 @@ class Heap:
                 data, held, usable = self.model.pop(block), blocks.held_bytes(zone), blocks.usable
                 size, copy = usable(block), blocks.move(zone, block, len(data))
                 assert copy not in self.model
-                assert is_everything or not blocks.is_in(zone, copy)
-                assert usable(copy) <= size
+                if blocks.held_bytes(zone) - held - size < GIVEN_UP_BYTES:
+                    assert is_everything or not blocks.is_in(zone, copy)
+                    assert usable(copy) <= size
                 assert blocks.held_bytes(zone) >= held + size
                 self.model[copy] = data
                 moved.add(block)
@@ -54,7 +56,7 @@ class Heap:
 @pytest.mark.parametrize("kind", ["plain", "plugs", "everything"])
 @pytest.mark.parametrize("seed", range(2))
 def test_blocks_leave_the_zone_intact(seed, kind):
-    heap, end_page, moved = Heap(seed), None, 0
+    heap, moved = Heap(seed), 0
     is_everything = kind == "everything"
     for block in [heap.add() for _ in range(6000)][::7]:
         heap.free(block)
@@ -62,12 +64,12 @@ def test_blocks_leave_the_zone_intact(seed, kind):
         # Other tests have used this heap, so find the blocks: the range must reach their middle.
         size, middle = ZONE_BYTES, sorted(heap.model)[len(heap.model) // 2]
         while True:
-            zone = Zone(size, end_page, is_everything=is_everything)
+            zone = Zone(size, is_everything=is_everything)
             all(iter(zone.prepare, False))
             if heap.blocks.is_in(zone, middle) or not zone.first_page:
                 break
-            end_page = zone.first_page
-        zone = Zone(size, end_page, is_everything=is_everything, plugs=kind == "plugs")
+            size += size // 2
+        zone = Zone(size, is_everything=is_everything, plugs=kind == "plugs")
         all(iter(zone.prepare, False))
         zone.check()
         moved += heap.empty(zone, is_everything=is_everything)
@@ -79,9 +81,13 @@ def test_blocks_leave_the_zone_intact(seed, kind):
         else:
             assert heap.blocks.held_bytes(zone) == 0
         del zone
-        end_page = None
         assert heap.blocks.used_memory == sum(map(heap.blocks.usable, heap.model))
     for block in list(heap.model):
         heap.free(block)
     assert heap.blocks.used_memory == 0
-    assert moved > 10 or not (HAS_HEAP or is_everything)
+    assert moved > 1000 or not (HAS_HEAP or is_everything)
+
+
+def test_a_zone_that_was_never_set_up_is_freed():
+    with pytest.raises(OverflowError):
+        Zone(-1)
