@@ -16,6 +16,8 @@ BITMAP: Final = "a Roaring bitmap"
 TIMED_SET: Final = "a set with member TTLs"
 RATE_LIMITER: Final = "a GCRA rate limiter"
 PATH_HASH: Final = "a path hash"
+COMPRESSION_MAX: Final = 1_000_000  # as in shards/modules/tdigest/digest.pxd
+LARGE_DIGEST: Final = f"a t-digest with a compression above {COMPRESSION_MAX:,}"
 
 ARRAY_COMMANDS: Final = frozenset(
     {

@@ -4,6 +4,7 @@ from libc.stdint cimport uint8_t
 
 from persistence.rdb.dialect cimport value_type
 from persistence.rdb.loader cimport RdbLoader, is_label
+from persistence.rdb.reader cimport Reader
 from persistence.rdb.unsupported cimport skip_key_metadata, skip_unsupported, unsupported_value
 from shards.keyspace.keyspace cimport Key, Keyspace
 
@@ -44,7 +45,8 @@ cdef class UnsupportedRecords(RdbLoader):
         cdef bytes name = self.string()
         cdef const uint8_t *value = self.reader.p
         cdef Key key
-        if self.skip(type):
+        cdef Reader probe = self.reader
+        if unsupported_value(kind, &probe) is None and self.skip(type):
             if self.metadata != NULL:
                 self.add(self.metadata, type_at, name, METADATA)
             return 0

@@ -13,7 +13,7 @@ import logging
 from actors.system.redaction import redacted
 from persistence.files.rdb_header import COMPRESSED, COMPRESSED_REFUSAL, REDIS, VALKEY
 from persistence.rdb.definitions import redis_indexes
-from persistence.rdb.unsupported import refusal
+from persistence.rdb.unsupported import refusal, shown_key
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -338,9 +338,12 @@ cdef class RdbLoader:
         cdef Entry *entry
         cdef Blob *blob
         cdef uint64_t before
+        cdef const uint8_t *value = self.reader.p
         cdef bint is_decoded = self.steps is not None and take_value(
             self.steps, store, key.database, &self.reader, &decoded)
         if not is_decoded and not self.decode(type, key.database, &decoded):
+            if type == RDB_MODULE:
+                refuse_if_unsupported(self.reader, value, key)
             if not self.reader.empty:
                 self.refuse(type, key)
             self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))
@@ -380,11 +383,22 @@ cdef class RdbLoader:
             raise RdbError(refusal(key.data[:key.length], what))
         if self.reader.p >= self.reader.end:
             raise self.short_read()
+        name = shown_key(key.data[:key.length])
         raise RdbError(
             self.at_offset(
-                f"Unknown RDB type or corrupt value (type {type}): integrity check failed"
+                f"Unknown RDB type or corrupt value (type {type}): integrity check failed "
+                f"for key {name}" + ", or it exceeds a size limit" * (type == RDB_MODULE)
             )
         )
+
+
+cdef int refuse_if_unsupported(Reader reader, const uint8_t *value, const Key *key) except -1:
+    """Raise if the module value that failed to decode is known to exceed a limit."""
+    reader.p, reader.failed = value, False
+    what = unsupported_value(RDB_MODULE, &reader)
+    if what is not None and not reader.failed:
+        raise RdbError(refusal(key.data[:key.length], what))
+    return 0
 
 
 cdef bint begin_steps(RdbLoader loader, uint8_t type) except -1:

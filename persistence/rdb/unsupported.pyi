@@ -1,5 +1,6 @@
 """Names the RDB values that this server cannot hold, for error messages."""
 
+def shown_key(key: bytes) -> str: ...
 def refusal(key: bytes, what: str) -> str:
     """Return the error message for a key that holds `what`, an unsupported type like "an array"."""
 

@@ -1,13 +1,13 @@
 """The types that this server lacks; see unsupported.pxd."""
 
 from libc.stdint cimport uint8_t, uint64_t
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
 
 from persistence.rdb.dialect cimport (
     OPCODE_KEY_METADATA, RDB_ARRAY, RDB_BITMAP, RDB_PATH_HASH, RDB_RATE_LIMITER,
     RDB_SET_LISTPACK_EX, RDB_SET_METADATA, is_no_evict, is_valkey, value_type,
 )
-from persistence.rdb.module_format cimport RDB_MODULE, RDB_MODULE_PRE_GA
+from persistence.rdb.module_format cimport MODULE_DOUBLE, RDB_MODULE, RDB_MODULE_PRE_GA
 from persistence.rdb.reader cimport Reader, read_length, take
 from persistence.rdb.skip cimport skip_module_fields, skip_string, skip_strings
 from protocol.native cimport load16
@@ -27,6 +27,8 @@ cdef enum:                      # of an array's element; the other two kinds are
     TAG_INTEGER = 1
     TAG_DOUBLE = 2
 
+cdef EntryType DIGEST_TYPE = BY_NAME["TDIS-TYPE"].number
+
 cdef dict DESCRIPTIONS = {
     RDB_ARRAY: unsupported.ARRAY,
     RDB_BITMAP: unsupported.BITMAP,
@@ -37,10 +39,13 @@ cdef dict DESCRIPTIONS = {
 }
 
 
+def shown_key(bytes key not None) -> str:
+    return repr(redacted(key[:KEY_SHOWN_BYTES_MAX].decode(errors="replace")))
+
+
 def refusal(bytes key not None, str what not None) -> str:
     """The message for a key that holds `what`, such as "an array"."""
-    shown = redacted(key[:KEY_SHOWN_BYTES_MAX].decode(errors="replace"))
-    return f"Key {shown!r} holds {what}, which shardis does not support"
+    return f"Key {shown_key(key)} holds {what}, which shardis does not support"
 
 
 def payload_refusal(bytes key not None, bytes payload not None) -> str | None:
@@ -73,12 +78,20 @@ cdef str unsupported_value(uint8_t type, Reader *reader):
     cdef uint64_t id = read_length(reader)
     cdef EntryType found
     if type == RDB_MODULE and find_module_type(id, &found):
-        return None
+        return large_digest(reader[0]) if found == DIGEST_TYPE else None
     name = module_name(id)
     if name in BY_NAME:
         version = id & ((1 << VERSION_BITS) - 1)
         return f"a value of module type '{name}' in encoding version {version}"
     return f"a value of module type '{name}'"
+
+
+cdef str large_digest(Reader fields):
+    """Describe a t-digest whose compression, its first field, is valid only in RedisBloom."""
+    cdef double compression = 0
+    if read_length(&fields) == MODULE_DOUBLE and take(&fields, 8) != NULL:
+        memcpy(&compression, fields.p - 8, 8)
+    return unsupported.LARGE_DIGEST if compression > unsupported.COMPRESSION_MAX else None
 
 
 cdef void skip_array(Reader *reader) noexcept nogil:

@@ -17,11 +17,19 @@ from persistence.rdb.merging import CHECKSUM_BYTES, PIECE_BYTES
 from persistence.rdb.unsupported import payload_type
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from protocol.key_specs import key_positions
-from protocol.unsupported import BITMAP, TIMED_SET, data_type, written_key
+from protocol.numbers import parse_int64
+from protocol.unsupported import (
+    BITMAP,
+    COMPRESSION_MAX,
+    LARGE_DIGEST,
+    TIMED_SET,
+    data_type,
+    written_key,
+)
 from router.table import full_table
 
 CHECKSUM_VERSION: Final = 5
-LOOKALIKES: Final = (TIMED_SET, BITMAP)
+LOOKALIKES: Final = (TIMED_SET, BITMAP, LARGE_DIGEST)
 """The unsupported types that commands such as SADD and SETBIT also work on."""
 KEEPS_VALUE: Final = (b"EXPIRE", b"EXPIREAT", b"PEXPIRE", b"PEXPIREAT", b"PERSIST")
 
@@ -98,6 +106,9 @@ class TypeFilter:
             ) and what != METADATA:
                 self._leave_out(key, what)
                 return [[b"DEL", key]]
+            case [b"TDIGEST.CREATE", key, _, size] if (parse_int64(size) or 0) > COMPRESSION_MAX:
+                self._leave_out(key, LARGE_DIGEST)
+                return []
             # The source key may have been left out, or its name reused for a supported type.
             # The replacement commands work in both cases.
             case [b"RENAME" | b"RENAMENX", source, key] if source in self.names and source != key:
@@ -137,7 +148,7 @@ class TypeFilter:
         command = self._table[text]
         positions = (len(words) >= abs(command.arity) and key_positions(command, words)) or []
         found = [one for one in positions if (self._database, words[one[0]]) in self._lookalikes]
-        is_shared = command.group in ("set", "bitmap")
+        is_shared = command.group in ("set", "bitmap") or name.startswith(b"TDIGEST.")
         for at, spec in found:
             if is_shared and len(positions) == 1:
                 return True

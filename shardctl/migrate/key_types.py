@@ -6,11 +6,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from protocol.datatypes import BY_NAME
+from protocol.unsupported import COMPRESSION_MAX, LARGE_DIGEST
 from shardctl.common.client import Target
 from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.servers import SCAN_COUNT, Server, parse_version
 
 TYPES: Final = frozenset({"none", *BY_NAME})
+DIGEST: Final = "TDIS-TYPE"
 MEMBER_TTLS: Final = (8, 11)  # the release candidates of Redis 8.12
 PATH_HASHES: Final = (9, 2)  # of Valkey
 
@@ -25,6 +27,11 @@ def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
         sets = [key for key, kind in zip(batch, kinds, strict=True) if kind == "set"]
         if sets and source.version() >= MEMBER_TTLS:
             found |= _timed_sets(source, sets)
+        digests = [key for key, kind in zip(batch, kinds, strict=True) if kind == DIGEST]
+        infos = source.call_all([("TDIGEST.INFO", key) for key in digests]) if digests else []
+        for key, info in zip(digests, infos, strict=True):
+            if isinstance(info, list) and info[1] > COMPRESSION_MAX:
+                found[key] = LARGE_DIGEST.removeprefix("a ")
     return found
 
 

@@ -21,7 +21,7 @@ from protocol.datatypes import BY_NAME
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate.budget import Budget, measure
-from shardctl.migrate.key_types import TYPES, unsupported_keys
+from shardctl.migrate.key_types import DIGEST, TYPES, unsupported_keys
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
 from shardctl.migrate.timeseries import DRIFT, DRIFT_ADVICE, TIME_SERIES, may_drift, summaries
@@ -43,6 +43,11 @@ JSON_TOLERANCE: Final = 1e-12
 RedisJSON may round the last digit differently, and later increments keep the difference.
 """
 START_OVER: Final = "run REPLICAOF NO ONE and FLUSHALL on the target, and migrate again."
+GO_ON: Final = (
+    "Nothing was cut over. Some module writes give another result when they are replayed here, and "
+    "resuming does not repair that.\nTo copy the values anew: "
+    f"{START_OVER} If that fails too, start over with --mode scan."
+)
 FIELD_TTLS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO keyspace
 
 READS: Final = {  # the command for a value's length, and the one for its first elements
@@ -113,8 +118,7 @@ class Verifier:
                     found |= differing
                     compared, undecided = compared + len(keys), undecided + len(differing)
                     if undecided > BUSY_KEYS_MAX:
-                        reason = f"Verification failed: over {BUSY_KEYS_MAX} keys differ."
-                        raise MigrationError(reason)
+                        raise _failure(f"over {BUSY_KEYS_MAX} keys differ")
                     progress("Verifying keys", compared, total)
                     if limit and compared >= enough:
                         break
@@ -131,18 +135,14 @@ class Verifier:
             self._link.catch_up(source, self._target)
             for database, keys in databases.items():
                 if differing := self._differing(source, database, list(keys), {}):
-                    advice = ""
+                    advice = GO_ON
                     if source.call("TYPE", differing[0]) == TIME_SERIES and may_drift(source):
-                        advice = f" {DRIFT} {DRIFT_ADVICE}\nTo start over: {START_OVER}"
-                    raise MigrationError(
-                        f"Verification failed: key '{differing[0]}' in database {database} differs."
-                        + advice
-                    )
+                        advice = f"{DRIFT} {DRIFT_ADVICE}\nTo start over: {START_OVER}"
+                    raise _failure(f"key '{differing[0]}' in database {database} differs", advice)
                 for key, elements in keys.items():
                     if elements and (stale := self._differing_elements(source, key, elements)):
-                        raise MigrationError(
-                            f"Verification failed: element '{stale[0]}' of key '{key}' in database "
-                            f"{database} differs."
+                        raise _failure(
+                            f"element '{stale[0]}' of key '{key}' in database {database} differs"
                         )
             theirs.update(counts := source.key_counts())
             names = self._link.left_out(source) or []
@@ -155,9 +155,9 @@ class Verifier:
         for database in sorted({*theirs, *ours}):
             expected, found = theirs.get(database, 0), ours.get(database, 0)
             if expected != found:
-                raise MigrationError(
-                    f"Verification failed: database {database} has {number(expected)} keys on the "
-                    f"source and {number(found)} on the target."
+                raise _failure(
+                    f"database {database} has {number(expected)} keys on the source and "
+                    f"{number(found)} on the target"
                 )
         return sum(ours.values())
 
@@ -177,8 +177,9 @@ class Verifier:
             # A key of an unsupported type must be absent on the target: either it was skipped, or
             # it has broken the replication link.
             theirs |= {key: ABSENT for key, one in theirs.items() if one.type not in TYPES}
-            sets = [key for key in keys if (theirs[key].type, ours[key].type) == ("set", "none")]
-            theirs |= dict.fromkeys(unsupported_keys(source, sets), ABSENT)
+            absent = [key for key in keys if ours[key].type == "none"]
+            suspects = [key for key in absent if theirs[key].type in ("set", DIGEST)]
+            theirs |= dict.fromkeys(unsupported_keys(source, suspects), ABSENT)
             unread.update(
                 (key, one.type)
                 for key, one in theirs.items()
@@ -206,9 +207,7 @@ class Verifier:
                     break
             differing += left
             if len(differing) > BUSY_KEYS_MAX:
-                raise MigrationError(
-                    f"Verification failed: over {BUSY_KEYS_MAX} elements of key '{key}' differ."
-                )
+                raise _failure(f"over {BUSY_KEYS_MAX} elements of key '{key}' differ")
         return differing
 
     def _read(self, server: Server, database: int, keys: Sequence[str]) -> dict[str, Value]:
@@ -245,6 +244,10 @@ class Verifier:
             values[key].length = summary
         _read_dumps(server, {key: value for key, value in values.items() if value.type in others})
         return values
+
+
+def _failure(difference: str, advice: str = GO_ON) -> MigrationError:
+    return MigrationError(f"Verification failed: {difference}. {advice}")
 
 
 def _reply_sizes(server: Server, values: dict[str, Value]) -> dict[str, int | None]:
