@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from persistence.rdb.dump import as_restore, restore
+from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.servers import MigrationError, Server
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
@@ -39,6 +40,7 @@ def copy_open_buckets(
     """
     names = [rule[0] for info in series.values() for rule in info["rules"]]
     theirs, ours = _latest(source, names), _latest(target, names)
+    corrections: dict[str, tuple[list[Rule], dict[str, Rule]]] = {}
     for key, info in series.items():
         wanted: dict[str, Rule] = {}
         rules = [_rule(*rule) for rule in info["rules"]]
@@ -57,10 +59,21 @@ def copy_open_buckets(
             elif has_expired or not is_equal:
                 yield name, INCOMPLETE
         if wanted:
-            _restore_with(target, key, rules, list(wanted.values()))
-            for name, latest in _latest(target, list(wanted)).items():
-                if not _is_close(theirs[name], latest):
-                    yield name, INCOMPLETE
+            corrections[key] = rules, wanted
+    for keys in Budget(target).batches(measure(target, list(corrections))) if corrections else ():
+        payloads = target.pipeline([("DUMP", key) for key in keys])
+        expiries = target.pipeline([("PEXPIRETIME", key) for key in keys])
+        target.pipeline(
+            [
+                _restoring(key, payload, expiry, *corrections[key])
+                for key, payload, expiry in zip(keys, payloads, expiries, strict=True)
+                if payload is not None and expiry != -2  # otherwise it has expired
+            ]
+        )
+        corrected = [name for key in keys for name in corrections[key][1]]
+        for name, latest in _latest(target, corrected).items():
+            if not _is_close(theirs[name], latest):
+                yield name, INCOMPLETE
 
 
 def _latest(server: Server, keys: Sequence[str]) -> dict[str, Any]:
@@ -92,24 +105,24 @@ def _with_result(rule: Rule, bucket: int, result: str) -> Rule:
     return rule._replace(bucket=bucket, state=AGGREGATE.pack(*fields))
 
 
-def _restore_with(target: Server, key: str, rules: list[Rule], corrected: list[Rule]) -> None:
-    """Replace a series by a copy with these rules, of which some get a `corrected` state."""
+def _restoring(
+    key: str, payload: str, expiry_ms: int, rules: list[Rule], corrected: dict[str, Rule]
+) -> list[Any]:
+    """Return a RESTORE of a series with these rules, of which some get a `corrected` state."""
     from shards.modules.timeseries.view import SeriesView
 
     context = Context(Keyspace(1), Settings({}), None, 1)  # type: ignore[arg-type]
-    payload, expiry = target.pipeline([("DUMP", key), ("PEXPIRETIME", key)])
-    if payload is None:  # it has expired
-        return
     if (value := restore(context, _raw(key), _raw(payload))) is None:
         raise MigrationError(f"Cannot decode the target's key '{key}'.")
     value.put()
     series = SeriesView.open(context, _raw(key), write=True)
     series.links = Links(None, tuple(rules)).pack()
     series.reopen_buckets()
-    known = {rule.destination: rule for rule in (*Links.unpack(series.links).rules, *corrected)}
+    reopened = Links.unpack(series.links).rules
+    known = {rule.destination: rule for rule in (*reopened, *corrected.values())}
     series.links = Links(None, tuple(known.values())).pack()
     command = as_restore(context, _raw(key), for_redis=True)
-    target.call(*command[:2], str(max(expiry, 0)), *command[3:])
+    return [*command[:2], str(max(expiry_ms, 0)), *command[3:]]
 
 
 def _raw(text: str) -> bytes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from shardctl.common.left_out import LeftOut
@@ -66,19 +66,25 @@ def recreate_rules(sources: Sequence[Server], target: Server) -> LeftOut:
             for source in sources:
                 source.select(database)
                 series = {key: info for key, info in _describe(source, keys) if key in copies}
-                for key, info in series.items():
-                    if copies[key]["rules"] or info["rules"]:
-                        _replace_rules(target, key, copies[key]["rules"], info)
+                _replace_rules(target, series, copies)
                 for destination, reason in copy_open_buckets(source, target, series):
                     inexact.add(database, destination, reason)
     return inexact
 
 
-def _replace_rules(target: Server, key: str, stale: list[Any], info: dict[str, Any]) -> None:
-    commands = [["TS.DELETERULE", key, rule[0]] for rule in stale]
-    for destination, duration, aggregator, *alignment in info["rules"]:
-        bucket = map(str, (duration, *alignment))
-        commands.append(["TS.CREATERULE", key, destination, "AGGREGATION", aggregator, *bucket])
-    if info["totalSamples"]:  # a no-op TS.ADD, which makes the rules compute their open buckets
-        commands.append(["TS.ADD", key, str(info["lastTimestamp"]), "nan", "ON_DUPLICATE", "FIRST"])
+def _replace_rules(
+    target: Server, series: Mapping[str, dict[str, Any]], copies: Mapping[str, dict[str, Any]]
+) -> None:
+    """Replace the rules of `copies` by those of `series`. Both hold TS.INFO fields by key."""
+    # The target batches a run of commands of one kind, so they are not interleaved.
+    commands = [["TS.DELETERULE", key, rule[0]] for key in series for rule in copies[key]["rules"]]
+    for key, info in series.items():
+        for destination, duration, aggregator, *alignment in info["rules"]:
+            bucket = map(str, (duration, *alignment))
+            commands.append(["TS.CREATERULE", key, destination, "AGGREGATION", aggregator, *bucket])
+    commands += [  # a no-op TS.ADD makes the rules compute their open buckets
+        ["TS.ADD", key, str(info["lastTimestamp"]), "nan", "ON_DUPLICATE", "FIRST"]
+        for key, info in series.items()
+        if info["rules"] and info["totalSamples"]
+    ]
     target.pipeline(commands)

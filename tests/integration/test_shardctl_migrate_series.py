@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.support.migrations import AT_ONCE, migrate, run
+from tests.support.replicas import follow
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
@@ -60,6 +61,39 @@ def test_scan_mode_copies_open_buckets_or_names_them(source, target):
     output = migrate(source, target, *SCAN, "--force")
     assert "Not exact: key 'short:avg' in database 0" in output
     assert "Done. 44 of 48 keys are equal" in output
+
+
+def test_scan_mode_needs_no_round_trip_per_series(source, target, monkeypatch):
+    from shardctl.common.client import Client
+
+    with source.client() as client:
+        for key in (f"s{number}" for number in range(30)):  # each open bucket needs a correction
+            rule = ["TS.CREATERULE", key, f"{key}:sum", "AGGREGATION", "sum", 1000]
+            creations = [["TS.CREATE", key, "RETENTION", 5], ["TS.CREATE", f"{key}:sum"], rule]
+            client.pipeline([*creations, ["TS.MADD", key, 1, 1, key, 500, 1]])
+    trips = []
+
+    def call_all(client, commands, original=Client.call_all):
+        trips.extend({words[0] for words in commands})
+        return original(client, commands)
+
+    monkeypatch.setattr(Client, "call_all", call_all)
+    assert "All 60 keys are equal" in migrate(source, target, *SCAN)
+    assert all(0 < trips.count(name) < 15 for name in ("TS.CREATERULE", "TS.GET", "RESTORE"))
+    assert run(target, "TS.GET s7:sum LATEST") == [b"0", b"2"]
+
+
+def test_a_failed_verification_says_how_to_go_on(source, target):
+    run(source, "BF.ADD filter a")
+    follow(target, source)
+    run(target, "CONFIG SET replica-read-only no")
+    run(target, "BF.ADD filter b")
+    output = " ".join(migrate(source, target, "--yes", code=1).split())
+    assert "key 'filter' in database 0 differs" in output
+    assert "run REPLICAOF NO ONE and FLUSHALL on the target, and migrate again" in output
+    run(target, "REPLICAOF NO ONE")
+    run(target, "FLUSHALL")
+    assert "Done" in migrate(source, target, "--yes")
 
 
 def test_module_options_are_compared_and_copied_before_the_sync(source, target, monkeypatch):
