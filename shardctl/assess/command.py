@@ -73,7 +73,8 @@ def assess(
 
     Reads a FILE from "redis-cli monitor" ("-" for standard input), or samples a running server.
     Prints no values, and of key names only the prefixes in key groups. Exits with 1 if clients
-    use unsupported commands or options, and otherwise with 5 if there is no traffic to assess.
+    use unsupported commands, or options that it finds to be refused, and otherwise with 5 if there
+    is no traffic to assess.
     """
     # Imported lazily: these load the server's command table, which would slow other subcommands.
     from shardctl.assess.live import Statistics, sample_server
@@ -147,6 +148,10 @@ def _show(found: dict[str, Any]) -> None:
     )
     unsupported = [f"{name} ({calls:,})" for name, calls in found["unsupported_commands"].items()]
     _say(f"Unsupported commands: {', '.join(unsupported) or 'none'}")
+    _say(
+        "Options were checked only for data commands, and without your data, which can hide a "
+        "refusal. Run your application's tests against shardis too."
+    )
     _show_spanning(found)
     _show_groups(found)
     verdict = found["verdict"]

@@ -35,11 +35,24 @@ ON_INDEX: Final = frozenset({*QUERIES, "FT.ALTER"})
 SEEDS: Final[dict[str, list[bytes]]] = {
     "ReJSON": [b"JSON.SET", b"$", b"{}"],
     "timeseries": [b"TS.CREATE"],
+    "bf": [b"SET", b""],
 }
-"""By module: what creates a key, which some of its commands open before they parse options."""
+"""By module: what creates a key, which some of its commands open before they parse options.
+
+A filter may take gigabytes, so its key gets another type, which stops a command after parsing.
+"""
+ROUTER_OPTIONS: Final = {
+    "BGSAVE": re.compile(rb"\S+( SCHEDULE)?"),
+    "CLIENT|LIST": re.compile(rb"\S+ \S+( TYPE \S+| ID( \S+)+)?"),
+    "CLIENT|KILL": re.compile(rb"\S+ \S+( \S+|( (ID|MAXAGE|TYPE|L?ADDR|USER|SKIPME) \S+)+)"),
+}
+"""The accepted forms of the commands that cannot be run here, and have more options elsewhere."""
 WORD: Final = re.compile(r'(?<= ")[A-Za-z-]{2,20}(?=")')
-NAMED: Final = re.compile(r"(?:ERR )?(.{1,100} is not supported)(?: by shardis)?")
-"""An error that names only an option, and so may be shown."""
+NAMED: Final = re.compile(
+    r"(?:ERR )?(.{1,100} is not supported|T-Digest: .* must not exceed \d+|[Cc]apacity must be .*)"
+    r"(?: by shardis)?"
+)
+"""An error that names only an option or a limit, and so may be shown."""
 SYNTAX: Final = re.compile(
     r"ERR syntax error|(?:ERR )?(?:TSDB: )?(?:Un(?:known|recognized|supported) (?:arg|opt|agg))"
     r"|Error occurred at position",
@@ -65,6 +78,8 @@ class Refusals:
         """
         if len(line.escaped) > LINE_BYTES_MAX:
             return ""
+        if form := ROUTER_OPTIONS.get(command.name):
+            return "" if form.fullmatch(b" ".join(line.arguments()).upper()) else "unknown options"
         if module_of(command.name):
             return self.of_command(command, line.arguments())
         if command.arity > 0 or command.group not in GROUPS or command.name in NOT_RUN:
@@ -85,10 +100,11 @@ class Refusals:
             return "unknown options"
         if command.name == "FT.CREATE" or command.name in ON_INDEX:
             self._prepare_index(args[1], is_new=command.name == "FT.CREATE")
-        elif module and module.name in ("search", "bf"):  # filters may allocate gigabytes
+        elif module and module.name == "search":
             return ""
         keys = [args[at] for at, _ in key_positions(command, args) or ()]
-        if keys and module and (seed := SEEDS.get(module.name)):
+        is_digest = command.name.startswith("TDIGEST.")  # a new one takes at most 1 MiB
+        if keys and module and not is_digest and (seed := SEEDS.get(module.name)):
             self._error([seed[0], keys[0], *seed[1:]])
         error = self._error(args)
         if keys:

@@ -102,6 +102,13 @@ def test_unsupported_commands_are_named_even_inside_scripts():
         ("JSON.GET secret FORMAT EXPAND", "the FORMAT option of JSON.GET is not supported"),
         ("TS.RANGE secret - + AGGREGATION secret 1", "unknown options"),
         ("CMS.INITBYDIM secret 9 9 CELL_SIZE 1", "unknown options"),
+        ("BF.INSERT secret TIGHTENING 0.5 ITEMS secret", "unknown options"),
+        ("BF.RESERVE secret 0.1 2000000000", "capacity must be in the range [1, 1073741824]"),
+        (
+            "TDIGEST.CREATE secret COMPRESSION 2000000",
+            "T-Digest: compression parameter must not exceed 1000000",
+        ),
+        ("BGSAVE CANCEL", "unknown options"),
         ("SET secret@ secret NEWOPTION", "unknown options"),
         ("lua ZRANGE secret 0 1 NEWOPTION", "unknown options"),
     ],
@@ -112,12 +119,21 @@ def test_options_that_the_server_refuses_are_named(command, reason):
     assert run(text).exit_code == 1
 
 
+def test_client_filters_are_checked_and_the_report_says_what_is_not():
+    text = capture([*CACHE, "CLIENT LIST NOT-TYPE normal", "CLIENT KILL ID 1 IDLE 5"], 3)
+    names = [f"CLIENT {name}: unknown options" for name in ("LIST", "KILL")]
+    assert list(assess(text)["unsupported_commands"]) == names
+    assert "Options were checked only for data commands" in run(capture(CACHE, 3)).stdout
+
+
 def test_errors_that_depend_on_the_data_are_not_refusals():
     commands = [
         *("FT.CREATE i SCHEMA t TEXT", "FT.SEARCH unseen @f:{secret}", "FT.SEARCH i (secret"),
         *("TS.ADD k 1 1", "JSON.ARRAPPEND k $.a 1", "XREADGROUP GROUP g c BLOCK 0 STREAMS k >"),
         *("BLPOP list 0", "SET k v NX EX 5", "MIGRATE localhost 1 k 0 1 COPY", "FLUSHALL ASYNC"),
         *("BF.RESERVE k 0.001 1000000000", "VSIM k ELE a COUNT 3", "OBJECT FREQ key"),
+        *("CF.RESERVE k 1000000000", "TOPK.RESERVE k 1 1000000000 9 0.9", "BGSAVE schedule"),
+        *("CLIENT LIST", "CLIENT LIST ID 1 2", "CLIENT KILL a:1", "CLIENT KILL USER a MAXAGE 1"),
     ]
     assert assess(capture(commands, 3))["unsupported_commands"] == {}
 
