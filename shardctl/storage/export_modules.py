@@ -12,10 +12,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, Final
 
+from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import MergeError
 from persistence.rdb.validation import DATABASES_MAX, validate
 from protocol.datatypes import BY_NAME, MODULE_TYPES, DataTypeInfo
+from shardctl.storage.validation import head_of
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.modules.timeseries.model import AGGREGATORS, Links
@@ -67,6 +69,12 @@ def series_counting_nan(files: Sequence[BinaryIO]) -> Place | None:
             if not found and data.find(_id(BY_NAME["TSDB-TYPE"]), 0) >= 0:
                 validate(data, visit)
     return found[0] if found else None
+
+
+def definitions_of(files: Sequence[BinaryIO]) -> list[bytes]:
+    """Return a snapshot's function libraries and search indexes. Raises MergeError."""
+    with _mapped(files[0]) as data:  # every shard has them all
+        return definitions_in(head_of(data))
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from struct import pack
 from typing import BinaryIO, Final
 
 from persistence.files.rdb_length import pack_length
+from persistence.rdb.definitions import libraries_in, search_commands, search_fields
 from persistence.rdb.dump import dump_to_send
 from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import (
@@ -30,12 +31,13 @@ from persistence.rdb.merging import (
 )
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
-from shardctl.storage.export_modules import module_keys, series_counting_nan
-from shardctl.storage.validation import load_head
+from shardctl.storage.export_modules import definitions_of, module_keys, series_counting_nan
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from shards.modules.search.schema.serialized import expanded
 from shards.views.hash import HashView
 
+AUX: Final = b"\xfa"
 EXPIRY: Final = b"\xfc"
 HASH: Final = b"\x04"
 VALKEY_TIMED_HASH: Final = b"\x16"
@@ -67,6 +69,7 @@ def write_export(
     """
     modules_warning = _check_modules(files, wanted)
     written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
+    written = replace(written, warning=_joined(written.warning, _lost_indexes(files)))
     if wanted is not None and wanted.is_valkey:
         return written
     # Only a warning, because `server` may be a variable of the library itself.
@@ -74,7 +77,7 @@ def write_export(
         f"The function library that begins with {code.splitlines()[0].decode(errors='replace')!r} "
         "uses Valkey's `server` object. Redis lacks it, and may refuse the whole file. "
         "Load the library with `redis` instead, and export again."
-        for code in _libraries(path)
+        for code in libraries_in(definitions_of(files))
         if VALKEY_API.search(code)
     ]
     return replace(written, warning=_joined(written.warning, modules_warning, *warnings))
@@ -112,11 +115,17 @@ def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
     )
 
 
-def _libraries(path: Path) -> list[bytes]:
+def _lost_indexes(files: Sequence[BinaryIO]) -> str:
+    """Return a warning that names the search indexes in the RDB `files`, if they have any."""
     try:
-        return load_head(path).libraries
-    except RdbError as error:
-        raise MergeError(f"{path} is corrupt: {str(error).splitlines()[-1]}") from None
+        commands = expanded(search_commands(definitions_of(files)))
+    except ValueError:
+        raise MergeError(f"{files[0].name} has corrupt search index definitions") from None
+    names = [repr(one[1].decode(errors="replace")) for one in commands if one[0] == b"FT.CREATE"]
+    return bool(names) * (
+        f"Only shardis reads the file's search indexes: {', '.join(names)}. On Redis or Valkey, "
+        "create them again, with their aliases and synonyms."
+    )
 
 
 def _write(
@@ -142,7 +151,9 @@ def describe_file(path: Path) -> Export:
     """
     with path.open("rb") as file:
         version = _version(file)
-        warning = _joined(_requirement(version), _check_modules([file], None))
+        warning = _joined(
+            _requirement(version), _check_modules([file], None), _lost_indexes([file])
+        )
         return Export(os.fstat(file.fileno()).st_size, version, warning=warning)
 
 
@@ -178,6 +189,8 @@ class _Converter:
 
     def convert(self, files: Sequence[BinaryIO]) -> None:
         self._write(self._wanted.signature)
+        for name, value in search_fields(definitions_of(files)):
+            self._write(AUX + _string(name) + _string(value))
         for index, file in enumerate(files):
             try:
                 with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:

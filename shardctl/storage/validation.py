@@ -6,6 +6,7 @@ This module needs the compiled extensions, so the commands import it only when t
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator, Sequence
+from mmap import mmap
 from pathlib import Path
 
 from cluster.slot_map import first_slots
@@ -117,7 +118,11 @@ def load_head(path: Path) -> RdbLoader:
     Raises RdbError, OSError.
     """
     with mapped(path) as data:
-        head = data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES)
+        return head_of(data)
+
+
+def head_of(data: bytes | mmap) -> RdbLoader:
+    head = data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES)
     loader = RdbLoader(Keyspace(1), head, relaxed=True)
     while not loader.step(STEP_US):
         pass
