@@ -25,13 +25,14 @@ from protocol.errors import CommandError
 from protocol.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
 from protocol.table import NativeTable
 from router.table import full_table
+from shardctl.storage.replay_settings import ReplaySettings
 from shards.durability.aof_origin import json_rules_after
 from shards.durability.log_loading import replayable_sizes
 from shards.execution.batch.replay import Replay, ReplayError
 from shards.execution.call.runner import Runner
 from shards.execution.scripts import scripts
 from shards.keyspace.keyspace import Keyspace
-from shards.lane.context import Context, Settings
+from shards.lane.context import Context
 from shards.lane.handler import NativeLane
 from shards.modules import native
 from shards.modules.definitions import current_definitions, restore_definitions
@@ -95,12 +96,14 @@ def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Conte
     """Replay AOF files into a new keyspace, and return it with its command context.
 
     Redis and shardis interpret some JSON paths differently. With `is_import`, Redis's rules apply
-    if Redis wrote the AOF's base file. Raises BackupError if any command fails.
+    if Redis wrote the AOF's base file. Module options come from --setting, with a warning if a
+    command needs one that is missing. Raises BackupError if any command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
     scripts.register(lane)
-    context = Context(keyspace, Settings({}), table.table, DATABASES_MAX)
+    settings = ReplaySettings()
+    context = settings.context = Context(keyspace, settings, table.table, DATABASES_MAX)
     runner = Runner(table, keyspace, context, lane)
     scripts.ShardScripts(runner, SCRIPT_BYTES_MAX)  # the context keeps a reference to it
     json_rules = SHARDIS_0_2
@@ -108,11 +111,13 @@ def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Conte
         try:
             start, definitions, base_rules = _load_preamble(keyspace, path, is_import)
             restore_definitions(context, definitions, b"REPLACE")
-            json_rules = _replay(runner, path, start, size, base_rules or json_rules)
+            json_rules = _replay(runner, settings, path, start, size, base_rules or json_rules)
         except (RdbError, ReplayError, CommandError) as error:
             reason = str(error).splitlines()[-1]
             advice = WITHOUT_REDIS if reason.startswith(UNKNOWN_RESULT.decode()) else ""
             raise BackupError(f"{path} cannot be loaded: {reason}{advice}") from None
+        finally:
+            settings.warn()
     return keyspace, context
 
 
@@ -160,7 +165,9 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
             del loader  # it would keep the mmap from being closed
 
 
-def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
+def _replay(
+    runner: Runner, settings: ReplaySettings, path: Path, start: int, written: int, json_rules: int
+) -> int:
     """Replay the commands in an AOF file between the offsets `start` and `written`.
 
     `json_rules` are flags for how to interpret JSON paths. The AOF can change them, so return the
@@ -168,7 +175,7 @@ def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: in
     """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)
-        replay = Replay(runner, commands, start)
+        replay = settings.replay = Replay(runner, commands, start)
         replay.json_rules = json_rules
         try:
             while not replay.step(STEP_US):

@@ -19,6 +19,7 @@ from shardctl.common.local_path import LocalPath, Location
 from shardctl.common.options import print_result, refuse, server_command
 from shardctl.common.quantities import BYTES, SECONDS, TIME
 from shardctl.storage.remote import failing_as, local_backup, scratch_directory, upload_backup
+from shardctl.storage.replay_option import SETTING
 from shardctl.storage.running import require_stopped, warn_if_member
 
 SIZE_FILE = "backup-size"
@@ -68,6 +69,7 @@ SIZE_FILE = "backup-size"
 @click.option(
     "--group", default="", help="Name of the dataset (default: its Sentinel group or address)."
 )
+@SETTING
 @server_command
 def backup(
     *,
@@ -195,6 +197,7 @@ def _copy_out(links: Path, directory: Path, second: int) -> int:
     "--appenddirname", metavar="NAME", help="The server's (default: as in DIR, or else BACKUP)."
 )
 @click.option("--appendfilename", metavar="NAME", help="The server's (same default).")
+@SETTING
 def restore(
     source: Path | str,
     directory: Path,

@@ -28,6 +28,7 @@ from shardctl.common.options import (
 from shardctl.common.saving import save_snapshot
 from shardctl.storage.export_formats import MODULES, Format, parse_format
 from shardctl.storage.remote import download, failing_as, locate, scratch_directory
+from shardctl.storage.replay_option import SETTING
 from shardctl.storage.running import require_stopped, warn_if_member
 
 FILE: Final = "dump.rdb"
@@ -247,6 +248,7 @@ def export(
     help="With relaxed, accept a newer RDB version that has only known data types. Start the "
     "server with the same option.",
 )
+@SETTING
 def import_(
     sources: tuple[Path | str, ...],
     directory: Path,

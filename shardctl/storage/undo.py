@@ -18,6 +18,7 @@ from shardctl.common.local_path import Location
 from shardctl.common.options import print_json, refuse, server_command
 from shardctl.common.quantities import TIME, Duration
 from shardctl.storage.remote import failing_as, scratch_directory
+from shardctl.storage.replay_option import SETTING
 
 if TYPE_CHECKING:
     from shardctl.archive.objects import Mark
@@ -70,6 +71,7 @@ if TYPE_CHECKING:
     help="Seconds to wait for the backup to reach the primary. 0 uses the backup as it is.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@SETTING
 @server_command
 def undo(
     *,

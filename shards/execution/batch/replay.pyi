@@ -52,5 +52,7 @@ class Replay:
     def __init__(self, runner: Runner, data: bytes | memoryview | mmap, start: int = 0) -> None: ...
     def step(self, budget_us: int) -> bool:
         """Replay for about `budget_us` (0: no limit). Return True when done. Raises ReplayError."""
+    @property
+    def running(self) -> tuple[bytes, bytes] | None: ...
     def close(self) -> None:
         """Release the buffer `data`, so that the caller can unmap it."""

@@ -174,6 +174,7 @@ cdef class Replay:
     cdef Limits limits
     cdef Step steps[WINDOW]
     cdef uint32_t count
+    cdef const Call *call               # the one that is running, or NULL
     cdef Buffer out
     cdef uint32_t database
     cdef int64_t time_ms                # when all of it happens; 0: now
@@ -234,7 +235,16 @@ cdef class Replay:
         if self.view.obj is not None:
             PyBuffer_Release(&self.view)
         self.data = NULL
+        self.call = NULL
         self.size = self.offset = 0
+
+    @property
+    def running(self):
+        """The RESP and the first key of the command that is running, or None. O(its size)"""
+        if self.call == NULL:
+            return None
+        key = self.call.argv.key.data[:self.call.argv.key.length] if self.call.keyed else b""
+        return self.call.argv.raw[:self.call.argv.raw_length], key
 
     def step(self, int64_t budget_us):
         """Go on for about so long (0: to the end); whether all has been run. Raises ReplayError."""
@@ -507,7 +517,7 @@ cdef class Replay:
                 store_prefetch_entry(self.store, &self.steps[i].call.argv.key)
         runner.shard.adopt = &self.adoptable if self.adoptable.holder != NULL else NULL
         for i in range(self.count):
-            call = &self.steps[i].call
+            self.call = call = &self.steps[i].call
             call.argv.key.database = self.store.physical[call.database]    # SWAPDB may have run
             self.out.used = 0
             hits = self.store.hits
@@ -527,6 +537,7 @@ cdef class Replay:
                 text = b"#-\n" + encode([b"SHARDIS.ANNOUNCE", *self.events])
                 self._announce(&self.steps[i], text)
                 self.events.clear()
+        self.call = NULL
         self.commands += self.count
         self.count = 0
         return 0

@@ -10,6 +10,7 @@ from persistence.files.crc64 import checksum
 from protocol.commands import F
 from router.config import BY_NAME, scopes
 from router.config.kinds import Bool, Choice, Integer
+from shardctl.storage.aof_import import aof_files, load
 from tests.differential import newer
 from tests.differential.mutations import FAMILIES, mutated
 from tests.support.replicas import OK, await_sync, call, follow, full_syncs, running
@@ -95,7 +96,7 @@ def writes():
 
 
 @pytest.mark.parametrize(("shards", "is_usual"), [(1, True), (2, False), (1, False)])
-def test_the_stream_and_the_aof_say_everything(tmp_path, shards, is_usual):
+def test_the_stream_and_the_aof_say_everything(tmp_path, capsys, shards, is_usual):
     ours, theirs = ([], other_settings()) if is_usual else (other_settings(), [])
     aof = "--appendonly", "yes", "--dir", str(tmp_path)
     with running(*aof, *ours, shards=shards) as primary, running(*theirs, shards=3) as replica:
@@ -109,6 +110,9 @@ def test_the_stream_and_the_aof_say_everything(tmp_path, shards, is_usual):
         )
         digest = call(primary, "DEBUG", "DIGEST")
         primary.stop()
+    if shards == 1:
+        load(aof_files(tmp_path / "appendonlydir"))
+        assert "Assumed" not in capsys.readouterr().err
     with running(*aof, *theirs, shards=shards) as restarted:
         assert call(restarted, "DEBUG", "DIGEST") == digest
 
