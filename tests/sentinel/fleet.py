@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.support import processes
+from tests.support.launcher import ROUTER
 from tests.support.patience import until
 from tests.support.resp_client import Node, parse
 from tests.support.servers import Server, free_ports, oracle_binary
@@ -37,8 +38,8 @@ class Process(Server):
         self.file.write_text("\n".join((f"port {self.port}", "bind 127.0.0.1", *lines, "")))
 
     def command(self) -> list[str]:
-        is_ours = self.kind in ("ours", "shardis")
-        program = [sys.executable, "-m", "shardis"] if is_ours else [self.binary]
+        ours = {"ours": [sys.executable, "-m", "shardis"], "shardis": ROUTER}
+        program = ours.get(self.kind, [self.binary])
         return [*program, str(self.file), *["--sentinel"] * self.is_sentinel]
 
     def crash(self) -> None:
