@@ -293,7 +293,7 @@ cdef object scope_of(RoundRunner runner):
     shards = Shards(runner.host.services, runner.session)
     shards.needs.add_server(exclusive=True)
     locks = {shard: {} for shard in runner.round.shards}
-    shards.transaction = async_transaction.Transaction(
+    shards.transaction = async_transaction.AsyncTransaction(
         shards.context, locks, async_transaction.EXCLUSIVE, shards, granted=runner)
     shards.transaction.begin_undo()
     return shards

@@ -101,7 +101,7 @@ cdef class Part:
 @cython.final
 @cython.internal
 @cython.no_gc
-cdef class Transaction:
+cdef class PendingCommit:
     cdef list parts             # without the empty ones
     cdef uint32_t missing
     cdef bint is_deferred
@@ -188,7 +188,7 @@ cdef class Merger:
 
     def cursors(self):
         cdef Queue queue
-        cdef Transaction transaction
+        cdef PendingCommit transaction
         split = {}
         for number, count in self.taken.items():
             transaction = self.transactions.get(number)
@@ -202,7 +202,7 @@ cdef class Merger:
 
     def rewind(self, dict rings not None, dict split not None):
         cdef Queue queue
-        cdef Transaction transaction
+        cdef PendingCommit transaction
         for queue in self.queues:
             queue.ring.reread_into(&queue.frames, rings[queue.ring.id])
         for number, (count, is_finished) in split.items():
@@ -210,7 +210,7 @@ cdef class Merger:
             if is_finished:
                 self.finished.add(number)
             else:
-                transaction = self.transactions[number] = Transaction.__new__(Transaction)
+                transaction = self.transactions[number] = PendingCommit.__new__(PendingCommit)
                 transaction.parts = []
                 transaction.missing = (number & PARTICIPANTS_MAX) - count
 
@@ -219,7 +219,7 @@ cdef class Merger:
 
     def merge(self, int64_t limit, bint defers=False):
         cdef Queue queue
-        cdef Transaction transaction
+        cdef PendingCommit transaction
         cdef size_t queued = 0
         self.idle = True
         self.merged = INT64_MAX
@@ -273,14 +273,14 @@ cdef class Merger:
 
     cdef int _add_part(self, Queue queue, const Frame *frame) except -1:
         cdef object number = frame.transaction
-        cdef Transaction transaction = self.transactions.get(number)
+        cdef PendingCommit transaction = self.transactions.get(number)
         cdef const char *data = <const char *>(frame + 1)
         cdef size_t n = frame.length
         cdef Part part
         if transaction is None:
             if number in self.finished:
                 return 0
-            transaction = self.transactions[number] = Transaction.__new__(Transaction)
+            transaction = self.transactions[number] = PendingCommit.__new__(PendingCommit)
             transaction.parts = []
             transaction.missing = frame.transaction & PARTICIPANTS_MAX
         transaction.missing -= 1
@@ -322,14 +322,14 @@ cdef class Merger:
                 self._emit_plain(first.head())
                 first.pop()
 
-    cdef Transaction _transaction_at(self, const Frame *frame):
+    cdef PendingCommit _transaction_at(self, const Frame *frame):
         """None unless the frame is a part with commands that have not gone out."""
         return self.transactions.get(frame.transaction) if frame.length else None
 
     cdef Queue _break_tie(self, Queue queue):
         """The queue to take from, so that no part overtakes a record with the same stamp."""
         cdef int64_t stamp = queue.stamp()
-        cdef Transaction transaction
+        cdef PendingCommit transaction
         cdef Part part
         for _ in self.queues:
             transaction = self._transaction_at(queue.head())
@@ -347,7 +347,7 @@ cdef class Merger:
     cdef bint _emit_head(self, Queue queue) except -1:
         """Return False if the frame belongs to an incomplete transaction."""
         cdef const Frame *frame = queue.head()
-        cdef Transaction transaction = self._transaction_at(frame)
+        cdef PendingCommit transaction = self._transaction_at(frame)
         if not is_part(frame):
             self._emit_plain(frame)
         elif transaction is not None and transaction.missing:
@@ -490,7 +490,7 @@ cdef class Merger:
 
     def check(self):
         cdef Queue queue
-        cdef Transaction transaction
+        cdef PendingCommit transaction
         cdef const Frame *frame
         cdef size_t at
         cdef int64_t stamp

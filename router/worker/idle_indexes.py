@@ -12,7 +12,7 @@ import contextlib
 from protocol.errors import CommandError
 from protocol.replies import elements
 from router.worker.host import Host
-from router.worker.transactions.async_transaction import EXCLUSIVE, Transaction
+from router.worker.transactions.async_transaction import EXCLUSIVE, AsyncTransaction
 from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
 
@@ -46,7 +46,7 @@ class IdleIndexes:
         locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in shards}
         with (
             contextlib.suppress(CommandError, ShardLost),
-            Transaction(host.transactions, locks, EXCLUSIVE) as transaction,
+            AsyncTransaction(host.transactions, locks, EXCLUSIVE) as transaction,
         ):
             replies = await transaction.look([(shard, [b"SHARDIS.FT.IDLE"]) for shard in shards])
             if any(reply.startswith(b"-") for reply in replies):

@@ -15,7 +15,7 @@ from actors.ipc.page import SharedPage
 from protocol.errors import CommandError
 from protocol.replies import elements
 from router.worker.host import Host
-from router.worker.transactions.async_transaction import EXCLUSIVE, Transaction
+from router.worker.transactions.async_transaction import EXCLUSIVE, AsyncTransaction
 from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
 from sessions.cluster.cluster import Cluster
@@ -104,6 +104,6 @@ class WorkerNode:
     async def _flush(self) -> bool:
         shards = range(self._host.dispatcher.shard_count)
         locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in shards}
-        with Transaction(self._host.transactions, locks, EXCLUSIVE) as transaction:
+        with AsyncTransaction(self._host.transactions, locks, EXCLUSIVE) as transaction:
             await transaction.write([(shard, [b"FLUSHDB", b"ASYNC"]) for shard in shards])
         return True

@@ -7,7 +7,7 @@
 
 import pytest
 
-from router.worker.transactions.async_transaction import Transaction
+from router.worker.transactions.async_transaction import AsyncTransaction
 from tests.sim.sharers import calm_world
 from tests.sim.test_batching import CALM, A, B, C, direct, together
 from tests.sim.test_pipelined_calls import ask, unbatched
@@ -74,7 +74,7 @@ def test_lone_scripts_do_not_shorten_the_batches_of_a_later_pipeline():
 def test_first_calls_are_repeated_only_if_the_time_matters(
     monkeypatch, setup, call, wait_ms, is_repeated
 ):
-    world, transactions, take_clocks = unbatched(), [], Transaction._take_clocks
+    world, transactions, take_clocks = unbatched(), [], AsyncTransaction._take_clocks
 
     def grant_late(transaction, replies):
         take_clocks(transaction, replies)
@@ -82,7 +82,7 @@ def test_first_calls_are_repeated_only_if_the_time_matters(
         transactions.append(transaction)
 
     ask(world, ("SWAPDB", 0, 1), tuple(setup.split()))
-    monkeypatch.setattr(Transaction, "_take_clocks", grant_late)
+    monkeypatch.setattr(AsyncTransaction, "_take_clocks", grant_late)
     monkeypatch.setattr("router.worker.transactions.scope.LOCK_WAIT_MS_MAX", wait_ms)  # no restart
     reply = ask(world, ("EVAL", "return redis.call(unpack(ARGV))", 2, A, B, *call.split()))
     assert not reply.startswith(b"-")

@@ -36,7 +36,7 @@ from actors.ipc.messages import HandoverStep
 from protocol.errors import CommandError
 from protocol.slots import key_slot
 from router.worker.blocking.waits import REROUTE, BlockedClients, Wait
-from router.worker.transactions.async_transaction import Step, Transaction
+from router.worker.transactions.async_transaction import AsyncTransaction, Step
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.shard_client import ShardLost
 from router.worker.transactions.watches import follow_moved_keys, leave_shard, watch_in_target
@@ -104,7 +104,7 @@ class Handover:
         # handed back have arrived.
         with (
             contextlib.suppress(CommandError, ShardLost),
-            Transaction(self._context, {shard: {} for shard in sources}) as transaction,
+            AsyncTransaction(self._context, {shard: {} for shard in sources}) as transaction,
         ):
             await transaction.look()
         async with self._in_order:
@@ -160,7 +160,7 @@ class Handover:
     async def _run(self, steps: list[Step]) -> bool:
         """Run (shard, command) pairs in one transaction. Return False if a shard is unavailable."""
         try:
-            with Transaction(self._context, {shard: {} for shard, _ in steps}) as transaction:
+            with AsyncTransaction(self._context, {shard: {} for shard, _ in steps}) as transaction:
                 await transaction.look(steps)
         except (CommandError, ShardLost):
             return False

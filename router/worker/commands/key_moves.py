@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from actors.ipc.messages import GatherSlot, MoveKeys
 from protocol.errors import CommandError
-from router.worker.transactions.async_transaction import ABSENT, Transaction
+from router.worker.transactions.async_transaction import ABSENT, AsyncTransaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, integer, items
 from router.worker.transactions.shard_client import ShardLost
@@ -64,7 +64,7 @@ async def move_some(
     A key stays only if `exists` is REFUSE.
     """
     locks = dict.fromkeys(keys, True)
-    with Transaction(context, {source: locks, target: locks}) as transaction:
+    with AsyncTransaction(context, {source: locks, target: locks}) as transaction:
         asks = (source, b"SHARDIS.LEND"), (target, b"EXISTS")
         replies = await transaction.look([(at, [name, key]) for key in keys for at, name in asks])
         found = {key: lent for key, lent in zip(keys, replies[::2], strict=True) if lent != ABSENT}

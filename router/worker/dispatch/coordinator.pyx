@@ -197,12 +197,12 @@ cdef Slice flatten(Output *output, bint is_last) noexcept:
 
 @cython.final
 @cython.internal
-cdef class Transaction:
+cdef class Coordination:
     """A pooled transaction. It keeps its client slot and its buffers between uses."""
 
     cdef Coordinator coordinator
     cdef Batches batches
-    cdef Transaction next           # in the pool; while in use, the one that starts after it
+    cdef Coordination next           # in the pool; while in use, the one that starts after it
     cdef uint32_t slot
     cdef uint32_t serial            # counts its uses
     cdef uint8_t phase, policy, writes
@@ -292,12 +292,12 @@ cdef class Transaction:
         """
         cdef Participant *participant
         # The reference is a side effect, without which GCC drops calls to this function.
-        cdef Transaction first = self.next
+        cdef Coordination first = self.next
         if first is not None and first.next is not None:
             for participant in first.participants[:min(first.count, <uint32_t>2)]:
                 prefetch(participant.output.tail.data)
             prefetch_bytes(first.next.participants, 2 * sizeof(Participant))
-            prefetch_bytes(<void *>first.next.next, sizeof(Transaction))
+            prefetch_bytes(<void *>first.next.next, sizeof(Coordination))
 
     cdef Participant *find(self, int32_t shard) noexcept:
         cdef Participant *participant
@@ -571,7 +571,7 @@ cdef class Transaction:
             if item.header.key_offset == 0:
                 return False
             use = &coordinator.slot_uses[item.header.slot]
-            if use.last != NULL and (<Transaction>use.last).blocks(use.serial, self.client):
+            if use.last != NULL and (<Coordination>use.last).blocks(use.serial, self.client):
                 use.hot_until = coordinator.execs + HOT_EXECS
             hot |= coordinator.execs < use.hot_until
             use.last = <void *>self
@@ -1044,7 +1044,7 @@ cdef class Transaction:
                 output_free(&participant.output)
         self.set_open(False)
         self.phase = PHASE_IDLE
-        self.next = <Transaction>self.coordinator.idle
+        self.next = <Coordination>self.coordinator.idle
         self.coordinator.idle = self
 
 
@@ -1056,9 +1056,9 @@ cdef bint has_room(Coordinator coordinator, uint8_t policy) noexcept:
         or (coordinator.reading + 1) * coordinator.reply_bytes <= coordinator.reply_bytes_max)
 
 
-cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy, bint publishes):
+cdef Coordination admit(Coordinator coordinator, Session session, uint8_t policy, bint publishes):
     """The idle transaction that a client may start now. None: the client is resumed later."""
-    cdef Transaction transaction
+    cdef Coordination transaction
     if ring_is_empty(&session.ring):
         session.sent_bulk = False
     elif coordinator.batches.strict_order or session.sent_bulk or publishes:
@@ -1069,7 +1069,7 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
         coordinator.waiting.append(session)
         return None
     if unlikely(coordinator.idle is None):
-        coordinator.idle = transaction = Transaction()
+        coordinator.idle = transaction = Coordination()
         transaction.coordinator = coordinator
         transaction.batches = coordinator.batches
         transaction.serial = COUNTER_START
@@ -1077,7 +1077,7 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
         transaction.slot = coordinator.batches.take_slot()
         coordinator.transactions += [None] * (transaction.slot + 1 - len(coordinator.transactions))
         coordinator.transactions[transaction.slot] = transaction
-    return <Transaction>coordinator.idle
+    return <Coordination>coordinator.idle
 
 
 cdef bint may_summarize(Coordinator coordinator, Session session, uint32_t keys) noexcept:
@@ -1125,7 +1125,7 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
         session.state |= STATE_SHARD_FULL
         coordinator.long_waiting.append(session)
         return WAIT
-    cdef Transaction transaction = admit(coordinator, session, POLICY_FAN_OUT, False)
+    cdef Coordination transaction = admit(coordinator, session, POLICY_FAN_OUT, False)
     if transaction is None:
         return WAIT
     transaction.reset(session, POLICY_FAN_OUT, spec.id, spec.flags, 0)
@@ -1145,7 +1145,7 @@ cdef int begin_stream_read(Coordinator coordinator, Session session, const Comma
     cdef uint32_t count = count_streams(batches.table, spec.id, scan, raw)
     if count == 0 or batches.open_slots is not None or batches.may_block(spec, raw):
         return HOLD
-    cdef Transaction transaction = admit(coordinator, session, POLICY_STREAMS, False)
+    cdef Coordination transaction = admit(coordinator, session, POLICY_STREAMS, False)
     if transaction is None:
         return WAIT
     cdef size_t length = scan.spans[scan.argc - 1].offset + scan.spans[scan.argc - 1].length + 2
@@ -1239,7 +1239,7 @@ cdef class Coordinator:
         if unlikely(policy == POLICY_SUMMARY):
             partial = <bytes>self.planner.strategies[id].summary.partial
             id = <uint16_t>self.batches.table.find(partial, len(partial))
-        cdef Transaction transaction = admit(self, session, policy, False)
+        cdef Coordination transaction = admit(self, session, policy, False)
         if transaction is None:
             return WAIT
         transaction.reset(session, policy, spec.id, spec.flags, arguments // step)
@@ -1269,7 +1269,7 @@ cdef class Coordinator:
         cdef uint32_t offset = 0
         cdef Item *item
         cdef bint has_keyless = False
-        cdef Transaction transaction = admit(self, session, POLICY_EXEC, queue.flags & FLAG_PUBSUB)
+        cdef Coordination transaction = admit(self, session, POLICY_EXEC, queue.flags & FLAG_PUBSUB)
         if transaction is None:
             return WAIT
         transaction.reset(session, POLICY_EXEC, id, queue.flags, queue.count)
@@ -1296,9 +1296,9 @@ cdef class Coordinator:
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 
     cdef Output *take(self, int32_t shard, const PartHeader *chunk, const char *data) except? NULL:
-        cdef Transaction transaction = None
+        cdef Coordination transaction = None
         if chunk.client < len(self.transactions):
-            transaction = <Transaction>self.transactions[chunk.client]
+            transaction = <Coordination>self.transactions[chunk.client]
         if unlikely(transaction is None):
             raise EnvelopeError(f"reply for unknown client {chunk.client}")
         transaction.prefetch_following()
@@ -1328,20 +1328,20 @@ cdef class Coordinator:
         return NULL
 
     cdef int take_block(self, uint32_t slot, int32_t shard) except -1:
-        cdef Transaction transaction = self.transactions[slot]
+        cdef Coordination transaction = self.transactions[slot]
         cdef Participant *participant = transaction.find(shard)
         participant.blocks -= 1
         return transaction.received(participant)
 
     cdef int shard_down(self, int32_t shard) except -1:
         for transaction in filter(None, self.transactions):
-            (<Transaction>transaction).shard_down(shard)
+            (<Coordination>transaction).shard_down(shard)
         return 0
 
     def give_up(self):
         """Abort the transactions that wait for an unavailable shard. O(clients + transactions)"""
         for transaction in filter(None, self.transactions):
-            (<Transaction>transaction).give_up()
+            (<Coordination>transaction).give_up()
         self.wake()
 
     cdef int wake(self) except -1:
@@ -1353,7 +1353,7 @@ cdef class Coordinator:
 
     def cancel_long_reads(self):
         """Abort those whose client has gone. A merge notices that by itself."""
-        cdef Transaction transaction
+        cdef Coordination transaction
         for transaction in list(self.long_reads):
             if transaction.is_merging or not transaction.is_open:
                 continue
@@ -1369,7 +1369,7 @@ cdef class Coordinator:
 
     def trim(self):
         """Free the buffers unused since the last call, and return their size. O(transactions)"""
-        cdef Transaction transaction = self.idle
+        cdef Coordination transaction = self.idle
         cdef size_t freed = 0
         while transaction is not None:
             if not transaction.was_used:
@@ -1381,7 +1381,7 @@ cdef class Coordinator:
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(clients + transactions)"""
-        cdef Transaction transaction = self.idle
+        cdef Coordination transaction = self.idle
         cdef Participant *participant
         cdef uint32_t open = 0, reading = 0, pending
         idle = set()

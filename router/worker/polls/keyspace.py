@@ -18,7 +18,7 @@ from actors.ipc.live_counts import ROOM_FOR_DATABASES, keyspace_lines
 from protocol.errors import CommandError
 from protocol.version import REPORTED
 from router.common.info import section_text
-from router.worker.transactions.async_transaction import SHARED, Transaction
+from router.worker.transactions.async_transaction import SHARED, AsyncTransaction
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, is_error
 from router.worker.transactions.shard_client import ShardLost
@@ -60,7 +60,7 @@ class KeyspaceView:
         }
         with (
             contextlib.suppress(CommandError, ShardLost, TimeoutError),
-            Transaction(self._context, locks, SHARED) as transaction,
+            AsyncTransaction(self._context, locks, SHARED) as transaction,
         ):
             async with asyncio.timeout(WAIT_SECONDS_MAX):
                 replies = await transaction.look_once([b"SHARDIS.KEYCOUNTS"])

@@ -1,6 +1,6 @@
-"""Provides `Transaction`, the asyncio interface to a cross-shard transaction (transaction.pxd).
+"""Provides the asyncio interface to a cross-shard transaction (transaction.pxd).
 
-    with Transaction(context, {shard: {key: is_exclusive}}) as transaction:
+    with AsyncTransaction(context, {shard: {key: is_exclusive}}) as transaction:
         replies = await transaction.look([(shard, command), ...])   # read without side effects
         replies = await transaction.write([(shard, command), ...])  # write and commit
 
@@ -68,7 +68,7 @@ class ClientGone(Unanswerable):
     """The client disconnected while blocked, so nothing may be consumed on its behalf."""
 
 
-class Transaction:
+class AsyncTransaction:
     """A cross-shard transaction, with async methods that lock keys, read, write and commit.
 
     If a shard is unavailable, they raise one of two exceptions:

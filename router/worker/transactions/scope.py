@@ -16,7 +16,7 @@ from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
 from protocol.timestamps import wall_time
 from router.worker.transactions.announcements import announce, needs_announcement
-from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transaction
+from router.worker.transactions.async_transaction import EXCLUSIVE, AsyncTransaction, Step
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.long_merges import LongMerges
 from router.worker.transactions.merge import integer
@@ -81,7 +81,7 @@ class Shards(Caller):
 
     # Transactions
 
-    def begin(self, needs: Needs) -> Transaction:
+    def begin(self, needs: Needs) -> AsyncTransaction:
         """Start a transaction that will take the locks in `needs`. The caller must release it."""
         self.needs = needs
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
@@ -90,7 +90,7 @@ class Shards(Caller):
         self.time_us = 0  # see `read_time`
         self._homes: dict[tuple[int, bytes], int] = {}  # (database, key) -> shard; see `locate`
         locks = needs.by_shard(self.shard_client)
-        self.transaction = Transaction(self.context, locks, needs.mode, self)
+        self.transaction = AsyncTransaction(self.context, locks, needs.mode, self)
         return self.transaction
 
     async def transact(self, needs: Needs, body: Callable[[], Awaitable[T]]) -> T:
@@ -248,7 +248,7 @@ class Shards(Caller):
             for (key, target), is_there in zip(unknown.items(), found, strict=True):
                 self._homes[self.database, key] = self.of(key) if integer(is_there) else target
 
-    # Commands that go to the shard of their first key; see Transaction
+    # Commands that go to the shard of their first key; see AsyncTransaction
 
     def _steps(self, commands: Iterable[list[bytes]]) -> list[Step]:
         table = self.services.native_table
@@ -280,7 +280,7 @@ class Shards(Caller):
         """Run `steps`, the (shard, arguments) requests that make up `command`.
 
         Return their raw replies. If `command` is a write, they are applied atomically, by
-        `Transaction.write`.
+        `AsyncTransaction.write`.
         """
         transaction = self.transaction
         return await (transaction.write if F.WRITE in command.flags else transaction.run)(steps)
