@@ -21,6 +21,7 @@ from lua.api cimport (
     luaL_error, upvalue, LUA_REGISTRYINDEX, lua_rawget,
 )
 from lua.machine cimport machine
+from lua.pacing cimport VALUE_WORK, pace
 from lua.scratch cimport (
     scratch_append, scratch_begin, scratch_byte, scratch_push, scratch_reserve,
 )
@@ -126,6 +127,9 @@ cdef int decode_invalid_numbers(lua_State *L) noexcept:
 
 # -- writing
 
+cdef size_t work = 0            # see lua/pacing
+
+
 cdef void refuse(lua_State *L, int index, const char *reason) noexcept:
     luaL_error(L, b"Cannot serialise %s: %s", lua_typename(L, lua_type(L, index)), reason)
 
@@ -141,6 +145,7 @@ cdef void put_string(lua_State *L, int index) noexcept:
     cdef const char *named
     cdef unsigned char c
     cdef char *at
+    pace(L, &work, n)
     scratch_byte(L, c'"')
     for i in range(n):
         c = <unsigned char>text[i]
@@ -184,6 +189,7 @@ cdef int array_size(lua_State *L, const Settings *settings) noexcept:
     cdef int last = 0, count = 0
     lua_pushnil(L)
     while lua_next(L, -2):
+        pace(L, &work, VALUE_WORK)
         lua_pop(L, 1)
         key = lua_tonumber(L, -1) if lua_type(L, -1) == LUA_TNUMBER else 0
         if key < 1 or floor(key) != key:
@@ -240,6 +246,7 @@ cdef void put_table(lua_State *L, const Settings *settings, int depth) noexcept:
 cdef void put_value(lua_State *L, const Settings *settings, int depth) noexcept:
     """Write what is on top; it stays there."""
     cdef int kind = lua_type(L, -1)
+    pace(L, &work, VALUE_WORK)
     if kind == LUA_TSTRING:
         put_string(L, -1)
     elif kind == LUA_TNUMBER:

@@ -15,6 +15,7 @@ from lua.api cimport (
     lua_toboolean, lua_tolstring, lua_tonumber, lua_type, luaL_argerror, luaL_checkinteger,
     luaL_checklstring, luaL_checkstack, luaL_error, luaL_optinteger,
 )
+from lua.pacing cimport VALUE_WORK, pace
 from lua.sandbox cimport add_function
 from lua.scratch cimport scratch_append, scratch_begin, scratch_byte, scratch_push
 
@@ -32,6 +33,9 @@ cdef struct Input:
 
 
 # -- packing
+
+cdef size_t work = 0            # see lua/pacing
+
 
 cdef void put_number(lua_State *L, int head, uint64_t value, int size) noexcept:
     """A byte, and a big endian integer of so many bytes."""
@@ -86,6 +90,7 @@ cdef void put_size(lua_State *L, size_t n, int few, int few_max, int medium) noe
 cdef void put_text(lua_State *L) noexcept:
     cdef size_t n
     cdef const char *text = lua_tolstring(L, -1, &n)
+    pace(L, &work, n)
     if n < 32:
         scratch_byte(L, 0xA0 | <int>n)
     elif n <= 0xFF:
@@ -135,6 +140,7 @@ cdef void put_value(lua_State *L, int level) noexcept:
             put_double(L, number)
     elif kind == LUA_TTABLE and level != NESTING_MAX:
         size = array_size(L, &count)
+        pace(L, &work, count * VALUE_WORK)
         if size >= 0:
             put_size(L, count, 0x90, 15, 0xDC)
             for i in range(<int>size):

@@ -1,6 +1,7 @@
 """Replies to values and back; see values.pxd."""
 
 from libc.stdint cimport int64_t
+from libc.stdlib cimport realloc
 from libc.string cimport memchr, strlen
 
 from lua.api cimport (
@@ -10,7 +11,7 @@ from lua.api cimport (
     lua_rawget, lua_rawgeti, lua_rawset, lua_rawseti, lua_setfield, lua_toboolean, lua_tolstring,
     lua_tonumber, lua_type, luaL_checkstack,
 )
-from lua.machine cimport TOLD_ERROR, machine
+from lua.machine cimport SCRIPT_KILLED, TOLD_ERROR, Machine, machine
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from protocol.native cimport unlikely
 from protocol.numbers cimport format_double, parse_double
@@ -19,6 +20,17 @@ from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
 cdef enum:
     TABLE_SIZE_MAX = 1 << 20    # made in one go for a reply of so many elements
     DOUBLE_BYTES_MAX = 128
+    WORK_PER_CHECK = 1 << 17    # bytes written plus elements counted
+
+cdef struct Walk:               # of a result, which shared or cyclic tables can make endless
+    Buffer *out
+    size_t start                # of the reply in `out`
+    size_t elements             # of the tables entered so far
+    size_t check_at             # the value of `out.used + elements` at which to call `must_stop`
+    bint stopped
+    int script_resp
+    int client_resp
+    bint *counted
 
 
 cdef const char *line_end(const char *at) noexcept nogil:
@@ -197,9 +209,39 @@ cdef int field_type(lua_State *L, const char *name) noexcept:
 
 cdef void write_value(lua_State *L, Buffer *out, int script_resp, int client_resp,
                       bint *counted) noexcept:
-    cdef int kind = lua_type(L, -1)
+    cdef size_t size = max(out.size, <size_t>WORK_PER_CHECK)
+    cdef char *smaller
+    cdef Walk walk = Walk(
+        out, out.used, 0, out.used + <size_t>WORK_PER_CHECK, False, script_resp, client_resp,
+        counted)
+    write_element(L, &walk)
+    if unlikely(walk.stopped):
+        out.used, counted[0] = walk.start, False
+        smaller = <char *>realloc(out.data, size)
+        if smaller != NULL:
+            out.data, out.size = smaller, size
+        if machine(L).flags & SCRIPT_KILLED:
+            write_error(out, b"Script killed by user with SCRIPT KILL...", 41)
+        elif not machine(L).ended:
+            write_error(out, b"The script's reply exceeds the Lua memory limit", 47)
+
+
+cdef bint must_stop(Machine *m, Walk *walk) noexcept:
+    """Check the time limit, kill requests and the reply's size, as no hook runs here."""
+    walk.check_at = walk.out.used + walk.elements + <size_t>WORK_PER_CHECK
+    m.ended = m.interrupt(m)
+    walk.stopped = m.ended or walk.out.used - walk.start > m.bytes_max
+    return walk.stopped
+
+
+cdef void write_element(lua_State *L, Walk *walk) noexcept:
+    """Write the value on top and pop it. Once `walk.stopped`, the stack is left as it is."""
+    cdef Buffer *out = walk.out
+    cdef int kind = lua_type(L, -1), script_resp = walk.script_resp, client_resp = walk.client_resp
     cdef size_t n
     cdef const char *text
+    if unlikely(out.used + walk.elements >= walk.check_at) and must_stop(machine(L), walk):
+        return
     if not lua_checkstack(L, 8):
         write_error(out, b"reached lua stack limit", 23)
         lua_pop(L, 1)
@@ -219,26 +261,26 @@ cdef void write_value(lua_State *L, Buffer *out, int script_resp, int client_res
         else:
             reply_null(out, client_resp)
     elif kind == LUA_TTABLE:
-        write_table(L, out, script_resp, client_resp, counted)
+        write_table(L, walk)
         return
     else:
         reply_null(out, client_resp)
     lua_pop(L, 1)
 
 
-cdef void write_table(lua_State *L, Buffer *out, int script_resp, int client_resp,
-                      bint *counted) noexcept:
+cdef void write_table(lua_State *L, Walk *walk) noexcept:
+    cdef Buffer *out = walk.out
     cdef size_t n, start
     cdef const char *text
     cdef char digits[DOUBLE_BYTES_MAX]
     cdef int64_t count = 0
-    cdef int i
+    cdef int i, client_resp = walk.client_resp
     if field_type(L, b"err") == LUA_TSTRING:
         text = lua_tolstring(L, -1, &n)
         # No metamethod may run here: it could resize a map whose length is already written.
         lua_pushstring(L, b"ignore_error_stats_update")
         lua_rawget(L, -3)
-        counted[0] = lua_type(L, -1) == LUA_TBOOLEAN and lua_toboolean(L, -1)
+        walk.counted[0] = lua_type(L, -1) == LUA_TBOOLEAN and lua_toboolean(L, -1)
         buffer_append(out, b"-", 1)
         n = strlen(text)
         while n and (text[n - 1] == c"\r" or text[n - 1] == c"\n"):
@@ -293,11 +335,11 @@ cdef void write_table(lua_State *L, Buffer *out, int script_resp, int client_res
         lua_pop(L, 1)
     lua_pop(L, 1)
     if field_type(L, b"map") == LUA_TTABLE:
-        write_pairs(L, out, script_resp, client_resp, counted, True)
+        write_pairs(L, walk, True)
         return
     lua_pop(L, 1)
     if field_type(L, b"set") == LUA_TTABLE:
-        write_pairs(L, out, script_resp, client_resp, counted, False)
+        write_pairs(L, walk, False)
         return
     lua_pop(L, 1)
     while True:
@@ -308,9 +350,12 @@ cdef void write_table(lua_State *L, Buffer *out, int script_resp, int client_res
         count += 1
     lua_pop(L, 1)
     reply_header(out, c"*", count)
+    walk.elements += count
     for i in range(<int>count):
         lua_rawgeti(L, -1, i + 1)
-        write_value(L, out, script_resp, client_resp, counted)
+        write_element(L, walk)
+        if unlikely(walk.stopped):
+            return
     lua_pop(L, 1)
 
 
@@ -333,24 +378,26 @@ cdef void write_verbatim(lua_State *L, Buffer *out, int client_resp) noexcept:
     buffer_append(out, b"\r\n", 2)
 
 
-cdef void write_pairs(lua_State *L, Buffer *out, int script_resp, int client_resp,
-                      bint *counted, bint is_map) noexcept:
+cdef void write_pairs(lua_State *L, Walk *walk, bint is_map) noexcept:
     """A map or a set: its table is on top, below it the one that holds it. Pops both."""
     cdef int64_t count = 0
     lua_pushnil(L)
     while lua_next(L, -2):
         lua_pop(L, 1)
         count += 1
-    if client_resp == 2:
-        reply_header(out, c"*", 2 * count if is_map else count)
+    walk.elements += count
+    if walk.client_resp == 2:
+        reply_header(walk.out, c"*", 2 * count if is_map else count)
     else:
-        reply_header(out, c"%" if is_map else c"~", count)
+        reply_header(walk.out, c"%" if is_map else c"~", count)
     lua_pushnil(L)
     while lua_next(L, -2):
         lua_pushvalue(L, -2)
-        write_value(L, out, script_resp, client_resp, counted)
-        if is_map:
-            write_value(L, out, script_resp, client_resp, counted)
+        write_element(L, walk)
+        if is_map and not walk.stopped:
+            write_element(L, walk)
         else:
             lua_pop(L, 1)
+        if unlikely(walk.stopped):
+            return
     lua_pop(L, 2)

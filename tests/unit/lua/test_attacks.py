@@ -47,6 +47,9 @@ ATTACKS = {
     "return string.format('%99999d', 1)": b"invalid format",
     "return string.rep('x', -1)": None,
     "return #string.format('%99.99f', 1e308)": None,
+    "local t = {} t[1] = t t[2] = t return t": b"reply exceeds",
+    "local t = {} t.map = {a = t, b = t} return t": b"reply exceeds",
+    "local t = {string.rep('x', 1e6)} for i = 1, 40 do t = {t, t} end return t": b"reply exceeds",
     # unpack and the stack
     "return unpack({}, 1, 1e8)": b"too many results",
     "return unpack({1, 2, 3}, -2, 2147483647)": b"too many results",  # CVE-2025-46817
@@ -130,6 +133,13 @@ def test_proxies_share_no_writable_environment(shard: Shard) -> None:
         return proxy.field
     """
     assert b"readonly table" in shard.call("EVAL", script, 0)
+
+
+def test_a_reply_within_the_memory_limit_is_whole(shard: Shard) -> None:
+    script = "local s, t = string.rep('x', 1e4), {} for i = 1, 16 do t[i] = s end return t"
+    assert shard.call("EVAL", script, 0) == b"*16\r\n" + b"$10000\r\n%b\r\n" % (b"x" * 10**4) * 16
+    recursive = shard.call("EVAL", "local t = {} t[1] = t return t", 0)
+    assert recursive.endswith(b"*1\r\n-ERR reached lua stack limit\r\n")
 
 
 def test_a_reply_cannot_change_while_it_is_written(shard: Shard) -> None:
