@@ -470,6 +470,7 @@ def flushdb(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """
     lazily = is_lazy_flush(ctx, args)
     propagate_flush(ctx, args, [ctx.database])
+    save_indexes(ctx, ctx.database)
     ctx.flush(ctx.database, lazily)
     ctx.flushed()
     reply.ok()
@@ -487,6 +488,7 @@ def flushall(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete all keys of all databases. O(N) for N keys."""
     lazily = is_lazy_flush(ctx, args)
     propagate_flush(ctx, args, range(ctx.databases))
+    save_indexes(ctx, 0)
     for database in range(ctx.databases):
         ctx.flush(database, lazily)
     ctx.flushed(everything=True)
@@ -525,7 +527,14 @@ def swap_databases(ctx: Context, args: list[bytes]) -> None:
     second = int32(args[2], b"ERR invalid second DB index")
     if not (0 <= first < ctx.databases and 0 <= second < ctx.databases):
         raise CommandError(DATABASE_OUT_OF_RANGE)
+    save_indexes(ctx, first, second)
     ctx.swap(first, second)
+
+
+def save_indexes(ctx: Context, *replaced: int) -> None:
+    """Prepare the search indexes for a rollback, before some databases are flushed or swapped."""
+    if ctx.search is not None and 0 in replaced:
+        ctx.search.save_for_rollback()
 
 
 # OBJECT

@@ -130,6 +130,58 @@ def test_no_kind_of_loop_escapes(client, loop):
     assert b"db" not in client.call("INFO", "keyspace")
 
 
+SHARED = "local t = {1} for i = 1, 15 do t = {t, t, t, t, t} end "
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize(
+    "walk",
+    [
+        "local p = {'parent'} p[2] = {'a', p} p[3] = {'b', p} return p",
+        "local t = {} t.map = {a = t, b = t} return t",
+        SHARED + "return cjson.encode(t)",
+        SHARED + "return pcall(cmsgpack.pack, t)",
+    ],
+)
+def test_an_endless_walk_over_tables_is_stopped(client, walk, place):
+    assert client.call("EVAL", WRITE + walk, *PLACES[place]) == stopped(WRITE + walk)
+    assert client.call("DBSIZE") == b":0\r\n"
+
+
+def test_script_kill_ends_the_conversion_of_a_result(server, client):
+    client.call("CONFIG", "SET", "busy-reply-threshold", 10, "script-time-limit", 0)
+    with server.client() as runaway:
+        runaway.send(encode("EVAL", SHARED + "return t", 1, A))
+        until(lambda: client.call("SCRIPT", "KILL") == OK)
+        assert runaway.read_reply().startswith(b"-ERR Script killed by user")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "c('FT.ALTER', 'ix', 'SCHEMA', 'ADD', 'm', 'TAG')",
+        "c('FT.DROPINDEX', 'ix', 'DD')",
+        "c('FLUSHDB')",
+        "c('SWAPDB', 0, 1)",
+        "for n = 0, 19 do c('HSET', 'd:' .. n, 'n', 7) end",
+    ],
+)
+def test_a_stopped_script_leaves_a_search_index_as_it_was(client, change):
+    client.pipeline([("HSET", f"d:{n}", "n", n) for n in range(20)])
+    ask(client, "FT.CREATE", "ix", "SKIPINITIALSCAN", "SCHEMA", "n", "NUMERIC")
+    client.pipeline([("HSET", f"d:new{n}", "n", n) for n in range(5)])
+    _, cursor = ask(client, "FT.AGGREGATE", "ix", "*", "LOAD", 1, "n", "WITHCURSOR", "COUNT", 2)
+    script = f"local c = redis.call {change} redis.pcall('FT.SEARCH', 'ix', '*')" + FOREVER
+    assert client.call("EVAL", script, 0) == stopped(script)
+    assert client.call("FT.SEARCH", "ix", "*", "LIMIT", 0, 0) == b"*1\r\n:5\r\n"
+    assert len(ask(client, "FT.CURSOR", "READ", "ix", cursor)[0]) == 3
+    write = "for _, key in ipairs(KEYS) do redis.call('HSET', key, 'n', 1) end"
+    client.call("CONFIG", "SET", "script-time-limit", 5000)
+    client.call("EVAL", write, 4, "d:0", "d:1", "d:2", "d:3")  # these do join the index
+    assert client.call("FT.DROPINDEX", "ix", "DD") == OK
+    assert client.call("DBSIZE") == b":16\r\n"
+
+
 def test_a_function_is_stopped_and_loses_its_variables(client):
     library = """#!lua name=limited
         local runs = 0

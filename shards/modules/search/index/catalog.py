@@ -19,6 +19,7 @@ from shards.modules.search.index.synonyms import Synonyms
 from shards.modules.search.schema.parser import (
     NAME_BYTES_MAX,
     checked_name,
+    create_command,
     log_skipped,
     parse_create,
 )
@@ -73,7 +74,7 @@ class Catalog:
 
     def create(self, definition: Definition) -> None:
         index = self._new_index(definition)
-        self._save_for_rollback()
+        self.save_for_rollback()
         self.indexes[definition.name] = index
         self.skipped.pop(definition.name, None)
         has_keys = self._ctx.keyspace.size(0) > 0
@@ -91,7 +92,7 @@ class Catalog:
         return Index(definition)
 
     def alter(self, index: Index, definition: Definition, *, scans: bool) -> None:
-        self._save_for_rollback()
+        self.save_for_rollback()
         self.follower.apply_writes()
         added = {field.name for field in definition.fields} - index.fields.keys()
         keeps_documents = definition.filter_inputs == index.definition.filter_inputs
@@ -103,12 +104,12 @@ class Catalog:
         self._changed([index])
 
     def update_synonyms(self, index: Index, group: bytes, terms: list[bytes]) -> None:
-        self._save_for_rollback()
+        self.save_for_rollback()
         index.synonyms.update(group, terms)
         self._changed([index])
 
     def drop(self, index: Index) -> None:
-        self._save_for_rollback()
+        self.save_for_rollback()
         name = index.definition.name
         del self.indexes[name]
         self.skipped.pop(name, None)
@@ -125,7 +126,7 @@ class Catalog:
             self.skipped[name[:NAME_BYTES_MAX]] = reason[:NAME_BYTES_MAX].removeprefix(b"ERR ")
 
     def drop_note(self, name: bytes) -> None:
-        self._save_for_rollback()
+        self.save_for_rollback()
         del self.skipped[name]
 
     def set_alias(self, alias: bytes, index: Index, *, may_replace: bool) -> None:
@@ -136,13 +137,13 @@ class Catalog:
             raise CommandError(ALIAS_EXISTS)
         if alias not in self.aliases and len(self.aliases) >= ALIASES_MAX:
             raise CommandError(b"ERR A server can have at most %d aliases" % ALIASES_MAX)
-        self._save_for_rollback()
+        self.save_for_rollback()
         self.aliases[alias] = index.definition.name
         self._mask_version = None
         self.on_work()
 
     def delete_alias(self, alias: bytes) -> None:
-        self._save_for_rollback()
+        self.save_for_rollback()
         del self.aliases[alias]
         self._mask_version = None
 
@@ -153,7 +154,6 @@ class Catalog:
         do.
         """
         if not is_at_shard_port(self._ctx):
-            self._save_for_rollback()
             self.restore([])
             return
         # Replaying the flush from the AOF would drop the indexes, so log their definitions again.
@@ -169,15 +169,10 @@ class Catalog:
         They also restore `self.skipped`, the record of indexes that failed to load or replicate.
         """
         return [
-            *self._creations(),
-            *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
-        ]
-
-    def _creations(self) -> list[list[bytes]]:
-        return [
-            *(index.creation() for index in self.indexes.values()),
+            *(create_command(index.definition) for index in self.indexes.values()),
             *([b"FT.ALIASADD", alias, name] for alias, name in self.aliases.items()),
             *([RESTORE, SKIPPED, name, reason] for name, reason in self.skipped.items()),
+            *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
         ]
 
     def restore(self, commands: Iterable[list[bytes]]) -> None:
@@ -222,20 +217,23 @@ class Catalog:
         self._mask_version = None
         self._changed(new)
 
-    def _save_for_rollback(self) -> None:
-        scripts = self._ctx.scripts
-        saved = None if scripts is None else scripts.deferred(SavedCatalog)
-        if saved is not None and saved.catalog is None:
-            saved.catalog, saved.commands = self, self._creations()
-            saved.synonyms = {
-                name: (index.synonyms, len(index.synonyms)) for name, index in self.indexes.items()
-            }
+    def save_for_rollback(self) -> None:
+        """Call this before the definitions change or database 0 is replaced. O(indexes), once"""
+        journal = self.follower.checkpoint()
+        if journal is None:
+            return
+        saved = dict(self.indexes), dict(self.aliases), dict(self.skipped)
+        restore_contents = journal.rollback
 
-    def roll_back(self, saved: SavedCatalog) -> None:
-        self.restore(saved.commands)
-        for name, (synonyms, length) in saved.synonyms.items():
-            self.indexes[name].synonyms = synonyms.as_of(length)
-        self._count_memory(self.indexes.values())
+        def roll_back() -> None:
+            for index in set(self.indexes.values()).difference(saved[0].values()):
+                self._forget(index)
+            self.indexes, self.aliases, self.skipped = saved
+            restore_contents()
+            self._mask_version = None
+            self._changed(self.indexes.values())
+
+        journal.rollback = roll_back
 
     def _forget(self, index: Index) -> None:
         self.follower.remove(index)
@@ -381,23 +379,6 @@ class Catalog:
         if not self.follower.is_usable(index):
             return index_bits(name)
         return reduce(or_, (field_bits(name, field) for field in index.unready()), 0)
-
-
-class SavedCatalog:
-    """The index definitions as they were before a transaction, kept for its rollback."""
-
-    def __init__(self) -> None:
-        self.catalog: Catalog | None = None
-        self.commands: list[list[bytes]] = []
-        self.synonyms: dict[bytes, tuple[Synonyms, int]] = {}
-        """Each index's synonym table, which is append-only, and its length when saved."""
-
-    def commit(self) -> None:
-        """Do nothing: index changes are applied immediately, so only a rollback has work to do."""
-
-    def rollback(self) -> None:
-        assert self.catalog is not None
-        self.catalog.roll_back(self)
 
 
 def catalog_of(ctx: Context) -> Catalog:

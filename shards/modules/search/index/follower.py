@@ -8,6 +8,8 @@ the scan that builds an index finds it. Refreshing a key twice does no harm.
 from __future__ import annotations
 
 import marshal
+from copy import copy
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -18,6 +20,7 @@ from shards.modules.search.index.deadlines import NEVER
 from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import passes_filter, read_indexed
 from shards.modules.search.index.field_expiries import FieldExpiries
+from shards.modules.search.index.journal import Journal
 from shards.modules.search.index.keys import (
     ChangedKeys,
     fields_expiry,
@@ -55,6 +58,17 @@ def slot_bits(slots: bytes | None) -> int:
     return int.from_bytes((slots or ALL_SLOTS).translate(AS_FLAG))
 
 
+def omitted_by(indexes: Iterable[Index], key: bytes) -> bytes:
+    """Return what `indexes` lack of a key, in the format of `Follower.omissions`, or b""."""
+    omitted = {
+        index.definition.name: missing
+        for index in indexes
+        if key.startswith(tuple(index.definition.prefixes))
+        and (missing := index.missing_fields(key)) != []
+    }
+    return marshal.dumps(omitted) if omitted else b""
+
+
 class Follower:
     """Applies a shard's keyspace changes to its search indexes, and builds new indexes.
 
@@ -66,7 +80,9 @@ class Follower:
         self._ctx = ctx
         self._keyspace = ctx.keyspace
         self._on_work = on_work
-        self._changed = ChangedKeys(ctx.keyspace, on_work)
+        self._changed = ChangedKeys(ctx.keyspace, on_work, self._save_key)
+        self._checkpoint: Journal | None = None  # of a transaction that has the whole shard locked
+        self._partial_before: list[Index] = []  # at the checkpoint
         self._indexes: set[Index] = set()
         self._by_prefix: dict[bytes, set[Index]] = {}
         self._prefix_lengths: set[int] = set()
@@ -105,16 +121,21 @@ class Follower:
         With `scans`, a scan for the existing keys is scheduled. Otherwise the indexes get only the
         keys that change from now on.
         """
-        if not scans:
+        if not self._indexes:
+            self._changed.reset()  # it stays attached during a checkpoint
+        elif not scans:
             self.apply_writes()
         for index in indexes:
-            self._indexes.add(index)
-            for prefix in index.definition.prefixes:
-                self._by_prefix.setdefault(prefix, set()).add(index)
-                self._prefix_lengths.add(len(prefix))
-                self._changed.watch_also(prefix)
+            self._follow(index)
         if scans and indexes:
             self._scan_all(indexes)
+
+    def _follow(self, index: Index) -> None:
+        self._indexes.add(index)
+        for prefix in index.definition.prefixes:
+            self._by_prefix.setdefault(prefix, set()).add(index)
+            self._prefix_lengths.add(len(prefix))
+            self._changed.watch_also(prefix)
 
     def remove(self, index: Index) -> None:
         """Stop updating an index, and queue its contents to be freed. Amortized O(its prefixes)"""
@@ -134,13 +155,16 @@ class Follower:
             if not self._by_prefix[prefix]:
                 del self._by_prefix[prefix]
                 self._stale_prefixes += 1
-        if self._stale_prefixes >= len(self._by_prefix):
-            self._stale_prefixes = 0
-            self._prefix_lengths = set(map(len, self._by_prefix))
-            self._changed.watch(self._by_prefix)
+        self._unwatch_stale()
         if not self._indexes:
             self._forget_expiries()
             self.imported.clear()
+
+    def _unwatch_stale(self) -> None:
+        if self._stale_prefixes >= len(self._by_prefix) and self._checkpoint is None:
+            self._stale_prefixes = 0
+            self._prefix_lengths = set(map(len, self._by_prefix))
+            self._changed.watch(self._by_prefix)
 
     def rescan(self, index: Index, *, is_backfill: bool) -> None:
         """Schedule a scan that adds all keys to `index`, restarting any such scan in progress.
@@ -194,6 +218,86 @@ class Follower:
         if self._indexes:
             self._changed.invalidate()
 
+    # Rollback
+
+    def checkpoint(self) -> Journal | None:
+        """Start keeping what the running transaction drops, alters or rebuilds. O(indexes)
+
+        Return its journal, or None if it has a checkpoint already or cannot be rolled back.
+        """
+        scripts = self._ctx.scripts
+        journal: Journal | None = None if scripts is None else scripts.deferred(Journal)
+        if journal is None or journal is self._checkpoint:
+            return None
+        self._checkpoint, self._partial_before = journal, self._partial(self._indexes)
+        journal.keys = dict.fromkeys(self._changed.keys, b"") | journal.keys
+        restores = {index: index.checkpoint() for index in self._indexes}
+        builds = {index: dict(scans) for index, scans in self._builds.items()}
+        journal.commit = partial(self._commit, journal)
+        journal.rollback = partial(self._roll_back, journal, restores, builds, self.is_replaced)
+        return journal
+
+    def _save_key(self, key: bytes) -> None:
+        """Record how a key is indexed, before a change that may be rolled back."""
+        journal, indexes = self._checkpoint, self._partial_before
+        if journal is None:
+            covering = (self._by_prefix.get(key[:n], ()) for n in self._prefix_lengths)
+            if not (indexes := [one for some in covering for one in self._partial(some)]):
+                return
+            journal = self._ctx.scripts.deferred(Journal)
+            journal.rollback = partial(self._restore_keys, journal.keys)
+        if key not in journal.keys:
+            before = (journal.cleared.get(index, index) for index in indexes)
+            journal.keys[key] = b"" if key in self._changed.keys else omitted_by(before, key)
+
+    def _commit(self, journal: Journal) -> None:
+        self._checkpoint, self._partial_before = None, []
+        for contents in journal.cleared.values():
+            self.disposal.add(vars(contents).values())
+        self._unwatch_stale()
+        self._on_work()
+
+    def _roll_back(
+        self,
+        journal: Journal,
+        restores: dict[Index, Callable[[], None]],
+        builds: dict[Index, dict[Scan, bool]],
+        was_replaced: bool,
+    ) -> None:
+        self._checkpoint, self._partial_before = None, []
+        self._changed.reset()
+        for index, restore in restores.items():
+            if (contents := journal.cleared.pop(index, None)) is not None:
+                self._clear(index)
+                vars(index).update(vars(contents))
+                self._follow(index)
+                self._sweep_later(index, AT_ONCE)
+            restore()
+            if self._builds.get(index) != builds.get(index):
+                for scan in list(self._builds.get(index, ())):
+                    self._leave(scan, index)
+                if index in builds:
+                    self.rescan(index, is_backfill=all(builds[index].values()))
+        self.touched |= self._indexes
+        self._restore_keys(journal.keys)
+        if was_replaced:
+            self.rebuild()
+        self._commit(journal)
+
+    def _restore_keys(self, keys: dict[bytes, bytes]) -> None:
+        for key, omitted in keys.items():
+            self._changed.retimed.discard(key)
+            if omitted:
+                self._changed.keys.discard(key)
+                self._omitted[key] = omitted
+                self._refresh(key)
+                del self._omitted[key]
+            else:
+                self._changed.keys.add(key)
+
+    def _partial(self, indexes: Iterable[Index]) -> list[Index]:
+        return [one for one in indexes if one.is_partial and one not in self.building()]
+
     # Slot migration, in which keys arrive and leave without change events
 
     def set_migrating(self, slots: Iterable[int]) -> None:
@@ -227,18 +331,9 @@ class Follower:
         Each comes with a value for the target's `omit`. It maps an index's name to None if the
         document is missing, and otherwise to the identifiers of its missing fields.
         """
-        partial = [one for one in self._indexes if one.is_partial and one not in self.building()]
-        if partial:
+        if indexes := self._partial(self._indexes):
             self.apply_writes()
-        for key in keys if partial else ():
-            omitted = {
-                index.definition.name: missing
-                for index in partial
-                if key.startswith(tuple(index.definition.prefixes))
-                and (missing := index.missing_fields(key)) != []
-            }
-            if omitted:
-                yield key, marshal.dumps(omitted)
+            yield from ((key, omitted) for key in keys if (omitted := omitted_by(indexes, key)))
 
     def omit(self, key: bytes, omitted: bytes) -> None:
         """Index an imported key only as far as its source had, until a client writes it."""
@@ -433,11 +528,11 @@ class Follower:
         # An index that is still empty loses nothing here, so it needs no scan at the cutover.
         unaffected = {index for index in self._prepared if self.imported and not index.live}
         self._changed.reset()
-        self._forget_expiries()
         self._scans.clear()
         self._builds.clear()
         for index in self._indexes:
             self._clear(index)
+        self._forget_expiries()
         self.touched |= self._indexes
         self._scan_all(list(self._indexes))
         self._prepared = unaffected
@@ -445,7 +540,14 @@ class Follower:
         self._on_work()
 
     def _clear(self, index: Index) -> None:
-        self.disposal.add(vars(index).values())
+        journal = self._checkpoint
+        if journal is None or index in journal.cleared:
+            self.disposal.add(vars(index).values())
+        else:
+            # Their field expiries may be forgotten, so a rollback must reindex these keys.
+            for key in () if journal.cleared else (*self._expiries.by_key, *self._hidden_at):
+                self._save_key(key)
+            journal.cleared[index] = copy(index)
         index.clear()
 
     def _run_scan(self, scan: Scan, until: float) -> bool:
@@ -455,6 +557,8 @@ class Follower:
         """
         while monotonic() < until:
             if scan.page:
+                if self._checkpoint is not None:
+                    self._save_key(scan.page[-1])
                 self._refresh(scan.page.pop(), scan.indexes)
             elif not scan.advance():
                 for index in list(scan.indexes):

@@ -21,7 +21,6 @@ from shards.modules.search.index.match_cache import MatchCache
 from shards.modules.search.index.subsets import Subsets
 from shards.modules.search.index.synonyms import Synonyms
 from shards.modules.search.schema.definition import LANGUAGES
-from shards.modules.search.schema.parser import create_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -98,7 +97,6 @@ class Index:
         A document gets values in the new fields at its next `put`.
         """
         self.definition = definition
-        self._creation: tuple[bytes, ...] = ()
         self.match_cache = MatchCache()
         for field in definition.fields[len(self.fields) :]:
             created = self.fields[field.name] = create_field_index(field, definition)
@@ -106,14 +104,20 @@ class Index:
             fingerprints = array("q", [ABSENT]) * len(self.keys)
             self._columns.append((field, created, present, fingerprints))
 
-    def creation(self) -> list[bytes]:
-        """Return the FT.CREATE command that recreates this index.
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that restores the present schema, synonyms and failure counts."""
+        definition, synonyms, length = self.definition, self.synonyms, len(self.synonyms)
+        state = self.is_partial, set(self.pending), self.failures, dict(self.failed)
 
-        The command is cached, because a transaction that changes any definition saves the commands
-        of all indexes for its rollback.
-        """
-        self._creation = self._creation or tuple(create_command(self.definition))
-        return list(self._creation)
+        def restore() -> None:
+            while len(self._columns) > len(definition.fields):
+                name = self._columns.pop()[0].name
+                del self.fields[name], self.present[name]
+            self.extend(definition)
+            self.synonyms = synonyms.as_of(length)
+            self.is_partial, self.pending, self.failures, self.failed = state
+
+        return restore
 
     def put(
         self, key: bytes, document: Mapping[bytes, list[Any]], deadline_ms: int = NEVER

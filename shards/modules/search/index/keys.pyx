@@ -56,8 +56,12 @@ cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second)
 
 cdef void note(void *owner, const Key *key, bint only_ttl) noexcept with gil:
     cdef ChangedKeys changed = <ChangedKeys>owner
-    if not changed.invalidated and changed.matches(key.data, key.length):
+    if changed.matches(key.data, key.length):
         name = key.data[:key.length]
+        if changed.keyspace.store.hooks.keeper != NULL:
+            changed.on_tentative(name)
+        if changed.invalidated:
+            return
         if only_ttl and name not in changed.keys:
             changed.retimed.add(name)
         elif changed.retimed and not only_ttl:
@@ -77,13 +81,14 @@ cdef class ChangedKeys:
     cdef const Database *database   # as of the last `reset`; only compared
     cdef bint invalidated
     cdef object on_change
+    cdef object on_tentative    # gets a key whose change may be rolled back, before `keys` does
     cdef readonly set keys
     cdef readonly set retimed   # those of them of which only the TTL has changed
     cdef public bint is_armed
 
-    def __cinit__(self, Keyspace keyspace not None, on_change):
+    def __cinit__(self, Keyspace keyspace not None, on_change, on_tentative):
         self.keyspace = keyspace
-        self.on_change = on_change
+        self.on_change, self.on_tentative = on_change, on_tentative
         self.prefixes = []
         self.keys, self.retimed = set(), set()
         self.consumer.owner = <void *>self
