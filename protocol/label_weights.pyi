@@ -8,4 +8,4 @@ def selects_many(args: list[bytes]) -> bool:
     """Whether a query such as TS.MGET may select enough series to be a long read."""
 
 def reads_much(args: list[bytes]) -> bool:
-    """Whether a query such as TS.MRANGE may select enough series, or samples, to be a long read."""
+    """Whether a query such as TS.MRANGE may read enough series, or samples, to be a long read."""

@@ -15,6 +15,7 @@ from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
 from shards.migration.compaction import Compactor
+from shards.modules.timeseries.labels import purge_labels
 from shards.port.port import ShardPort
 from shards.process.key_sampling import KeySampling
 from shards.process.memory_stats import used_memory
@@ -31,6 +32,8 @@ REINDEXING_COST = 32
 
 While indexing lags, the time budget for field expiry is divided by this.
 """
+PURGE_PAUSE_SECONDS = 0.001
+"""The pause between two steps of removing freed time series from the label index."""
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
 GARBAGE_SHARE = 1 / 2000
@@ -79,6 +82,7 @@ class Cron:
         self.expire_from = 0.0  # CLIENT PAUSE suspends expiry until this time
         self.paused = False  # DEBUG PAUSE-CRON
         self.has_warned_of_field_ttls = False
+        self.is_purging = False  # a call of _purge_labels is scheduled
 
     def start(self) -> None:
         self._expire()
@@ -114,6 +118,8 @@ class Cron:
         self._warn_of_field_ttls()
         self.appendonly.cron()
         self.surveying.cron()
+        if not self.is_purging:
+            self._purge_labels()
         trim_links()
         page, index = self.boot.page, self.boot.index
         page.set_shard(index, "used_memory", used_memory(self.executor))
@@ -133,6 +139,11 @@ class Cron:
             self._collect_garbage()
         self.cron_us += int((time.monotonic() - started) * 1e6)
         self.loop.call_later(period, self._cron)
+
+    def _purge_labels(self) -> None:
+        self.is_purging = purge_labels()
+        if self.is_purging:
+            self.loop.call_later(PURGE_PAUSE_SECONDS, self._purge_labels)
 
     def _collect_garbage(self) -> None:
         """Run Python's cycle collector.

@@ -148,3 +148,29 @@ def test_others_are_served_during_a_query_which_ends_with_its_client(series):
         assert reader.read_to_end() == b""
         assert len(keys_in(other.call("TS.QUERYINDEX", "all=1"))) == 3000
         assert "cmdstat_ts.mrange" not in replicas.info(series, "commandstats")
+
+
+def assert_disconnects(server, query):
+    def disconnections():
+        return int(replicas.info(server, "stats")["client_output_buffer_limit_disconnections"])
+
+    with server.client() as reader, server.client() as other:
+        before = disconnections()
+        other.call("CONFIG", "SET", "client-output-buffer-limit", "normal 600kb 0 0")
+        try:
+            reader.send(encode(*query.split()))
+            assert reader.read_to_end() == b""
+        finally:
+            other.call("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
+        assert disconnections() == before + 1
+
+
+def test_keys_beyond_the_output_limit_disconnects_its_client(server):
+    assert_disconnects(server, "KEYS *")
+
+
+@pytest.mark.parametrize("grouping", ["", "GROUPBY mod REDUCE sum"])
+def test_a_query_beyond_the_output_limit_disconnects_its_client(series, grouping):
+    with series.client() as client:
+        client.call("TS.MADD", *(word for n in range(7) for word in (f"s{n}", 20_000, 1)))
+    assert_disconnects(series, f"TS.MRANGE - + AGGREGATION max 1 EMPTY FILTER all=1 {grouping}")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from random import Random
 
 import pytest
 
-from protocol.label_weights import weigh
+from protocol.errors import OVERSIZE_REPLY
+from protocol.label_weights import reads_much, weigh
 from protocol.links import renew_marks
 from shards.execution.undo.undo import Undo
+from shards.modules.timeseries.labels import purge_labels
 from shards.modules.timeseries.merging import merge_streams
 from tests.property.test_key_listing import LONG_READ, READER
 from tests.support.shard import TABLE, Shard, call_in, run
@@ -176,3 +179,63 @@ def test_the_weight_of_a_label_follows_its_series(seed):
         found = {name: value - before[name] for name, value in weigh(query).items()}
         assert found["series"] == len(model)
         assert abs(found["samples"] - sum(map(len, model.values()))) <= 64 * len(model)
+
+
+@pytest.mark.parametrize("grouping", ["", " GROUPBY kind REDUCE max"])
+def test_a_query_stops_at_the_output_limit_and_not_before(grouping):
+    shard = Shard(workers=2)
+    for n in range(60):
+        call_in(shard.context, "TS.ADD", f"key{n}", 0, 1, "LABELS", "kind", "a")
+        call_in(shard.context, "TS.ADD", f"key{n}", 999, 1)
+    words = f"TS.MRANGE - + AGGREGATION sum 1 EMPTY FILTER kind=a{grouping}".encode().split()
+    whole = call_in(shard.context, *words)
+    too_large = whole if grouping else OVERSIZE_REPLY
+    for limit, expected in ((len(whole) + 1, whole), (len(whole) - 10, too_large)):
+        shard.context.settings.client_output_buffer_limit = [(limit, 0, 0)]
+        parts = begin(shard, words)
+        while shard.executor.readers:
+            parts += shard.parts(worker=1)
+        assert reply_in(shard, parts, words) == expected
+
+
+def test_purging_frees_the_index_of_deleted_series():
+    shard = Shard()
+    for key in "abc":
+        call_in(shard.context, "TS.CREATE", key, "LABELS", "purged", 1)
+    tracemalloc.start()
+    try:
+        for n in range(3000):
+            call_in(shard.context, "TS.CREATE", n, "LABELS", "purged", 1, "id", n)
+        call_in(shard.context, "DEL", *range(3000))
+        full, _ = tracemalloc.get_traced_memory()
+        steps = sum(iter(purge_labels, False))
+        left, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert steps > 10
+    assert left < full / 10
+    assert call_in(shard.context, "TS.QUERYINDEX", "purged=1").startswith(b"*3\r\n")
+
+
+def test_only_a_range_of_many_samples_is_a_long_read():
+    shard = Shard()
+    call_in(shard.context, "TS.CREATE", "0", "LABELS", "history", "long")
+    call_in(shard.context, "TS.MADD", *(w for n in range(10_000) for w in ("0", n * 10, 1)))
+    for n in range(1, 60):
+        call_in(shard.context, "COPY", "0", n)
+    call_in(shard.context, "TS.CREATE", "new", "LABELS", "history", "long")
+    call_in(shard.context, "TS.MADD", *(w for n in range(99_900, 100_000) for w in ("new", n, 1)))
+    for options, is_long in {
+        "- +": True,
+        "1000 200000": True,
+        "99900 +": False,
+        "- 500": False,
+        "- + COUNT 5": False,
+        "- + COUNT 9999": True,
+        "- + COUNT 5 FILTER_BY_VALUE 7 8": True,
+        "- + COUNT 5 AGGREGATION count 100": False,
+        "- + AGGREGATION count 5": True,
+        "- + COUNT 5 AGGREGATION avg 50000": True,
+    }.items():
+        words = f"TS.MRANGE {options} FILTER history=long".encode().split()
+        assert reads_much(words) == is_long, options

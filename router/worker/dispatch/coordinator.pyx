@@ -5,7 +5,7 @@ from collections import deque
 from persistence.commit.debts import release_command
 from protocol.commands import F, Response
 from protocol.strategies import Compute, PerKey
-from protocol.errors import LOADING
+from protocol.errors import LOADING, OVERSIZE_ERROR
 from protocol.instants import instant_us, time_reply
 from sessions.stats.disconnections import close_for_output
 
@@ -976,6 +976,8 @@ cdef class Coordination:
         cdef Participant *participant
         cdef Item *item
         cdef bint is_exec = self.policy == POLICY_EXEC
+        if unlikely(self.is_long) and self.error == OVERSIZE_ERROR:
+            self.error, self.is_oversize = None, True
         if unlikely(self.error is not None):
             if is_exec:
                 self.error = EXEC_ABORTED + self.error
@@ -1131,7 +1133,8 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
     transaction.reset(session, POLICY_FAN_OUT, spec.id, spec.flags, 0)
     transaction.is_long = is_long
     if is_long and strategy.long is not None:
-        transaction.merged = LongReply(strategy.long)
+        transaction.merged = LongReply(
+            strategy.long, session.rules.output_hard[session.output_class])
     coordinator.planner.plan_command(
         &transaction.plan, session, spec.id, raw, length, coordinator.orders_all)
     transaction.adopt_plan()

@@ -10,6 +10,8 @@ cdef class LongReply:
     cdef list streams
     cdef bytes header
     cdef Output elements
+    cdef size_t size            # of `elements`
+    cdef size_t limit           # the client's hard output limit, which ends the merge; 0: none
 
     # Take over a shard's complete reply, and return its size.
     cdef size_t add(self, Output *output) except? 0

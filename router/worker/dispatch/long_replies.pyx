@@ -3,11 +3,12 @@
 import logging
 
 from protocol.checkpoints import checkpoint
-from protocol.errors import INTERNAL_ERROR, CommandError
+from protocol.errors import INTERNAL_ERROR, OVERSIZE_ERROR, CommandError
 
 cimport cython
 
 from protocol.buffer cimport buffer_append
+from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from sessions.buffers.output cimport (
     Block, Output, output_bytes, output_free, output_pop_block, output_seal, output_splice,
 )
@@ -47,8 +48,8 @@ cdef class Stream:
 
 @cython.final
 cdef class LongReply:
-    def __cinit__(self, strategy):
-        self.strategy = strategy
+    def __cinit__(self, strategy, size_t limit):
+        self.strategy, self.limit = strategy, limit
         self.streams = []
 
     def __dealloc__(self):
@@ -62,6 +63,9 @@ cdef class LongReply:
         return output_bytes(&stream.output)
 
     def write(self, bytes data not None):
+        self.size += len(data)
+        if self.size > OVERSIZE_BYTES_MIN and 0 < self.limit <= self.size:
+            raise CommandError(OVERSIZE_ERROR)
         if self.elements.tail.used + len(data) > STEP_BYTES:
             output_seal(&self.elements)
             checkpoint()

@@ -5,12 +5,16 @@ key. Before the first change of a matching key ahead of it, the key is listed if
 *noted* so that the walk skips it. The database is held, so that a flush does not free it.
 """
 
+from protocol.errors import OVERSIZE_REPLY
+
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
+from protocol.buffer cimport buffer_append, buffer_free
 from protocol.glob cimport glob_match
 from protocol.native cimport prefetch
 from protocol.native_knobs cimport Knob, exceeds, knob
+from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from protocol.regrouping cimport is_relinking
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport SLOTS
@@ -44,7 +48,7 @@ def start_listing(Runner runner not None, list args not None):
     # Relinking waits for listings, so a loop of them must not starve it.
     if found == NULL or not exceeds(found.size // STEPS_MIN, STEP_KEYS) or is_relinking():
         return None
-    return KeyListing(runner.keyspace, number, args[1])
+    return KeyListing(runner.keyspace, number, args[1], runner.context.settings.reply_bytes_max)
 
 
 cdef void before_change(void *owner, Store *store, const Key *key, Entry *entry) noexcept nogil:
@@ -66,11 +70,13 @@ cdef class KeyListing(Reader):
     cdef dict noted                 # slot -> set of names
     cdef size_t noted_count
     cdef int64_t count
+    cdef size_t limit               # the client's hard output limit; 0: none
 
-    def __cinit__(self, Keyspace keyspace not None, uint32_t number, bytes pattern not None):
+    def __cinit__(self, Keyspace keyspace not None, uint32_t number, bytes pattern not None,
+                  size_t limit):
         cdef uint32_t slot
         self.observe(keyspace, number, before_change)
-        self.pattern = pattern
+        self.pattern, self.limit = pattern, limit
         self.pattern_data, self.pattern_length = self.pattern, len(pattern)
         self.noted = {}
         for slot in range(<uint32_t>SLOTS):
@@ -104,6 +110,10 @@ cdef class KeyListing(Reader):
     cdef bint step(self) except -1:
         cdef size_t effort = 0
         while self.slot < SLOTS:
+            if self.body.used > OVERSIZE_BYTES_MIN and 0 < self.limit <= self.body.used:
+                buffer_free(&self.body)
+                buffer_append(&self.head, <const char *><bytes>OVERSIZE_REPLY, len(OVERSIZE_REPLY))
+                return True
             if effort >= STEP_KEYS.value and not exceeds(self.noted_count, NOTED_KEYS_MAX):
                 return False
             if self.pending[self.slot] and self.database.keys[self.slot] != NULL:

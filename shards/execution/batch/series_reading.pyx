@@ -10,7 +10,7 @@ from functools import partial
 
 import msgpack
 
-from protocol.errors import CommandError
+from protocol.errors import OVERSIZE_ERROR, CommandError
 from shards.modules.search.index.acl import ALL_KEYS
 from shards.modules.timeseries.query_commands import LONG_IF, NO_ACCESS, admit, parse
 
@@ -19,6 +19,7 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.native_knobs cimport Knob, at_least, knob
+from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from protocol.regrouping cimport former_slot, is_relinking
 from protocol.reply cimport reply_error
 from protocol.slots cimport key_slot
@@ -62,6 +63,11 @@ cdef inline const Series *series_in(const Entry *entry) noexcept nogil:
     return <const Series *>entry_pointer(entry)
 
 
+cdef inline size_t least_bytes(Result result) noexcept:
+    """The least RESP that the rest of a result makes: 4 bytes for each number of 8."""
+    return result.text.used + (result.rows.used - result.taken) // 2
+
+
 cdef void before_change(void *owner, Store *store, const Key *key, Entry *entry) noexcept nogil:
     if series_in(entry) != NULL:
         with gil:
@@ -85,6 +91,8 @@ cdef class SeriesReader(Reader):
     cdef bytes error
     cdef object pack
     cdef size_t effort          # in this step
+    cdef size_t limit           # the client's hard output limit; 0: none, or the worker reduces
+    cdef size_t reply_bytes     # a lower bound, from the series that have been read
 
     def __cinit__(self, Runner runner not None, request, count, may_read):
         cdef Store *store = runner.shard.store
@@ -93,6 +101,8 @@ cdef class SeriesReader(Reader):
         self.may_read = None if may_read is ALL_KEYS else may_read
         self.slots, self.wants_latest = runner.context.slots, request.wants_latest
         self.touches = not (store.no_touch or request.lists_keys)
+        if request.grouped_by is None:
+            self.limit = runner.context.settings.reply_bytes_max
         self.is_whole = is_relinking()      # which waits for readers, and must not starve
         self.matchers, self.pending, self.saved, self.runs = [], set(), {}, []
         if store.databases[number] != NULL:
@@ -105,6 +115,13 @@ cdef class SeriesReader(Reader):
     cdef int write(self, tuple record) except -1:
         cdef bytes packed = self.pack(record)
         buffer_append(&self.body, <const char *>packed, len(packed))
+        return 0
+
+    cdef int count_reply(self, size_t added) except -1:
+        """Raises CommandError once the client cannot take the reply."""
+        self.reply_bytes += added
+        if self.reply_bytes > OVERSIZE_BYTES_MIN and 0 < self.limit <= self.reply_bytes:
+            raise CommandError(OVERSIZE_ERROR)
         return 0
 
     cdef Entry *find_in(self, uint32_t slot, bytes name) noexcept:
@@ -146,8 +163,11 @@ cdef class SeriesReader(Reader):
             self.effort += CHUNK_EFFORT * <size_t>max(
                 <long>chunks_until(series, self.extractor.query.end)
                 - chunks_until(series, self.extractor.query.start), 0)
-        return self.extractor.extract(
+        cdef Result result = self.extractor.extract(
             ticket.key, series, None if source == NULL else field_bytes(source, LINKS))
+        if result is not None:
+            self.count_reply(least_bytes(result))
+        return result
 
     cdef int save(self, const Series *series) except -1:
         if series == NULL or series.ticket == NULL:
@@ -200,8 +220,11 @@ cdef class SeriesReader(Reader):
             self.effort += SERIES_EFFORT
             if result is None:
                 return True
-        cdef size_t start = result.taken
-        self.write(self.extractor.next_record(result, STEP_EFFORT.value))
+        cdef size_t start = result.taken, counted = least_bytes(result)
+        cdef tuple record = self.extractor.next_record(result, STEP_EFFORT.value)
+        if self.limit:
+            self.count_reply(len(record[1]) + least_bytes(result) - counted)
+        self.write(record)
         self.effort += (result.taken - start) // sizeof(Sample)
         self.current = result if result.taken < result.rows.used else None
         return True

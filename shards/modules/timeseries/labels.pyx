@@ -18,7 +18,8 @@ cdef extern from *:
 
 cdef enum:
     PURGED_PER_TICKET = 4
-    PURGED_PER_QUERY = 4096
+    PURGED_PER_STEP = 256       # in the background, and before a query
+    SPARSE_BYTES = 1024         # for each member: a set or dict that takes more is rebuilt
 
 cdef dict postings = {}         # a packed label and value -> a Ticket, or a set of several
 cdef Stub *cancelled = NULL     # shared with other threads
@@ -59,8 +60,14 @@ cdef bytes packed(bytes word):
     return (<const char *>&n)[:4] + word
 
 
+cdef inline bint is_sparse(table) except -1:
+    """Python never shrinks a set or a dict on removal."""
+    return table.__sizeof__() > SPARSE_BYTES * (len(table) + 1)
+
+
 cdef int purge(int most) except -1:
     global purging
+    cdef Py_ssize_t left
     cdef Ticket ticket
     if purging == NULL:
         purging = swap(&cancelled, NULL)
@@ -72,11 +79,24 @@ cdef int purge(int most) except -1:
             found = postings.get(pair)
             if type(found) is set:
                 (<set>found).discard(ticket)
-                if len(<set>found) == 1:
+                left = len(<set>found)
+                if left == 1:
                     postings[pair] = (<set>found).pop()
+                elif left & (left - 1) == 0 and is_sparse(found):
+                    postings[pair] = set(found)
             elif found is ticket:
                 del postings[pair]
     return 0
+
+
+def purge_labels():
+    global postings
+    if purging == NULL and cancelled == NULL:
+        return False
+    purge(PURGED_PER_STEP)
+    if is_sparse(postings):
+        postings = dict(postings)
+    return True
 
 
 cdef Stub *issue_ticket(bytes key, bytes labels) except NULL:
@@ -130,7 +150,7 @@ cdef bint passes(Ticket ticket, list matchers) except -1:
 cdef set find_candidates(list matchers, list others):
     cdef list best = None, groups
     cdef Py_ssize_t size, least = 0
-    purge(PURGED_PER_QUERY)
+    purge_labels()
     for matcher in matchers:
         name, values, is_wanted = matcher
         if is_wanted and values is not None:

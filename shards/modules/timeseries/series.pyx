@@ -7,6 +7,7 @@ from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.label_weights cimport offer_span
 from protocol.links cimport mark_linked
 from protocol.native cimport likely, load32, unlikely
 from shards.memory.allocation cimport (
@@ -150,6 +151,9 @@ cdef inline bint has_stale_weight(const Series *series) noexcept nogil:
 cdef inline void reweigh(Series *series) noexcept nogil:
     if unlikely(has_stale_weight(series)):
         weigh_ticket(series.ticket, series.samples)
+        if series.count:
+            offer_span(series.ticket.labels, series.ticket.label_bytes, series.samples,
+                       chunk_at(series, 0).first_time, last_time(series))
 
 
 # Announcing changes
