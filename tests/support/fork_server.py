@@ -85,7 +85,7 @@ def preload() -> Program:
 
 
 def load(config: Config) -> Program:
-    has_own_table = is_cluster_node(config.values) or not REPORTED.is_74
+    has_own_table = is_cluster_node(config.values) or config["sentinel-group"] or not REPORTED.is_74
     return main.load_program(config) if has_own_table else standalone
 
 
