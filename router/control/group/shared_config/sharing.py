@@ -126,6 +126,7 @@ class Sharing:
         self._is_informed = False  # this member has fetched the changes made while it was down
         self._joined_in = 0  # the first exchange round after this member got a role, or 0
         self._changes = 0  # the number of changes in flight
+        self._applying: set[asyncio.Future[None]] = set()  # one for each running `_apply`
         self._blocks: dict[int, Block] = {}  # by client ID
         self._stored: tuple[Path, object] | None = None
         self._store_error = ""
@@ -645,8 +646,12 @@ class Sharing:
 
     async def _receive(self, entries: Entries, caller: int = 0) -> None:
         self.state.merge(entries)
+        # Another exchange may have brought the same changes, and still be applying them.
+        earlier = list(self._applying)
         if entries:
             await self._apply(caller)
+        if earlier:
+            await asyncio.wait(earlier, timeout=APPLY_SECONDS_MAX)
         await self._store()
 
     async def _apply(self, caller: int) -> None:
@@ -654,7 +659,8 @@ class Sharing:
 
         The client with ID `caller` (0 for none) stays connected even if its password is revoked.
         """
-        applier = self._applier
+        applier, done = self._applier, asyncio.get_running_loop().create_future()
+        self._applying.add(done)
         self._changes += 1
         try:
             # This updates the router's ACL before it yields, so no command sees the outdated ACL.
@@ -663,6 +669,8 @@ class Sharing:
             await asyncio.wait(rest, timeout=APPLY_SECONDS_MAX)  # an EXEC may hold them up
         finally:
             self._changes -= 1
+            self._applying.remove(done)
+            done.set_result(None)
 
     # Storing the ledger on disk
 

@@ -426,3 +426,30 @@ def test_a_known_script_goes_to_the_shards_only_if_one_may_lack_it():
         assert await asks()
 
     asyncio.run(main())
+
+
+def test_a_member_that_has_fetched_a_change_itself_applies_it_before_it_confirms(monkeypatch):
+    async def main():
+        monkeypatch.setattr(sharing, "APPLY_SECONDS_MAX", 3600)
+        _, a, b, _ = await group()
+        began, may_finish = asyncio.Event(), asyncio.Event()
+
+        async def configure(pairs):
+            began.set()
+            await may_finish.wait()
+            await b.configure(pairs)
+
+        b.sharing._applier.configure = configure
+        await a.configure([(b"hz", b"30")])
+        a.state.record_settings(["hz"])
+        fetching = asyncio.ensure_future(b.meet())
+        await began.wait()
+        sending = asyncio.ensure_future(a.meet())
+        for _ in range(100):  # far more steps than an exchange takes
+            await asyncio.sleep(0)
+        assert not sending.done()
+        may_finish.set()
+        await asyncio.gather(fetching, sending)
+        assert b.config["hz"] == 30
+
+    asyncio.run(main())
