@@ -57,7 +57,7 @@ LONG_SWEEPS = [
     ),
     "integration/test_transactions.py::test_a_command_may_have_more_than_a_million_keys*",
     "integration/test_transactions.py::test_a_key_of_512_megabytes_*",
-    *files("property", "damaged_* journal lua_decoders protocol_table undo_large"),
+    *files("property", "damaged_* journal lua_decoders protocol_table undo_large zone"),
     "property/test_blocking.py::test_a_million_deadlines_*",
     *files("serializability", "checkers"),
     "serializability/test_serializability.py::test_a_series_query_*",
