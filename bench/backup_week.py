@@ -21,7 +21,7 @@ from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Final
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shardctl.archive import index
 from shardctl.archive.compaction import PACK_BYTES_MAX, Compactor
 from shardctl.archive.destination import AUDIT_SECONDS, PRUNE_SECONDS

@@ -22,7 +22,7 @@ from typing import Final
 
 from bench.macro import load, process
 from bench.macro.servers import Server, ServerFailed, exchange, start_redis, start_shardis
-from protocol.requests import encode
+from protocol.client.requests import encode
 
 SUBSCRIPTIONS: Final = 10_000
 SUBSCRIBERS: Final = 1000

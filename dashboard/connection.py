@@ -9,10 +9,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
-from protocol.reply_reader import ReplyReader
-from protocol.requests import encode
-from protocol.words import bytes_of
+from protocol.client.reply_reader import ReplyReader
+from protocol.client.requests import encode
+from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
+from protocol.settings.words import bytes_of
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 

@@ -13,8 +13,8 @@ from starlette.responses import JSONResponse, Response
 from dashboard.connection import Refusal, Word
 from dashboard.requests import body_of, is_local
 from dashboard.sessions import Session
-from protocol.key_groups import KeyGroups
-from protocol.words import bytes_of
+from protocol.settings.key_groups import KeyGroups
+from protocol.settings.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
 from shardctl.common.client import ServerError
 from shardctl.common.escaping import printable

@@ -14,7 +14,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
 from dashboard.connection import Credentials
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 
 BODY_BYTES_MAX: Final = 1 << 20
 """The maximum size of a request body. It fits a rebalancing plan that covers all slots."""

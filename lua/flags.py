@@ -8,7 +8,7 @@ from typing import Final
 
 from protocol.commands import F
 from protocol.errors import CommandError
-from protocol.words import bytes_of, split_words, text_of
+from protocol.settings.words import bytes_of, split_words, text_of
 
 
 class ScriptFlags(IntFlag):

@@ -2,7 +2,7 @@
 
 from lua.flags import NAMES
 from protocol.errors import CommandError
-from protocol.words import bytes_of, split_words, text_of
+from protocol.settings.words import bytes_of, split_words, text_of
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE

@@ -5,7 +5,7 @@ invalid declaration raises at import time. `CommandTable.from_modules` then coll
 declarations. COMMAND, key extraction, routing and the Cython request scanner all rely on that
 table.
 
-The text for COMMAND DOCS is kept separately, in protocol/docs.
+The text for COMMAND DOCS is kept separately, in protocol/introspection/docs.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ class F(IntFlag):
     # Our own flag: only for use between our processes. Clients get an unknown command error.
     INTERNAL = auto()
     # Our own flag: the command may also use keys that are linked to the keys it names, such as the
-    # compaction destinations of a time series. See protocol/links.pxd.
+    # compaction destinations of a time series. See shards/series_tables/links.pxd.
     LINKED = auto()
     LINKED_IF_LATEST = auto()  # limits LINKED to calls with the LATEST option
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from time import time_ns
 from typing import Final
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 
 # The commands that take a relative TTL, by its position: right after the key (in seconds or
 # milliseconds), or after an EX or PX option.

@@ -1,4 +1,4 @@
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 
 def generation() -> int:
     """Return how many times the key group rules have changed. Forked processes inherit it."""

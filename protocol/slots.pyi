@@ -1,6 +1,6 @@
 from collections.abc import Iterable
 
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 
 SLOTS: int
 

@@ -3,7 +3,7 @@
 The CRC is CCITT/XMODEM (polynomial 0x1021, no reflection, start 0), taken over the hash tag when
 the key has one.
 
-Key groups (protocol/key_groups) imply a tag for some keys. The router activates them before it
+Key groups (protocol/settings/key_groups) imply a tag for some keys. The router activates them before it
 forks, so that all processes of a server agree on every key's slot. protocol/regrouping changes them
 while there is one shard.
 """
@@ -12,7 +12,7 @@ from libc.stdint cimport uint32_t
 
 from protocol.slot_rules cimport Rules, compile_rules, slot_under
 
-from protocol.key_groups import NO_GROUPS
+from protocol.settings.key_groups import NO_GROUPS
 
 cdef Rules active
 cdef object active_source = NO_GROUPS

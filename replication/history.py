@@ -62,7 +62,7 @@ class History:
         self.replid2 = NO_ID
         self.second_offset = -1  # the highest PSYNC offset that is valid with replid2
         self.backlog: Backlog | None = None
-        self.json_rules = 0  # the primary's JSON compatibility flags (protocol/json_rules)
+        self.json_rules = 0  # the primary's JSON compatibility flags (protocol/settings/json_rules)
         self.on_record: Callable[[bytes], None] = lambda data: None  # runs before `on_append`
         self.on_append: Callable[[bytes], None] = lambda data: None
         # Given the length of new data, returns how many of its last bytes the backlog needs.
@@ -126,7 +126,7 @@ class History:
             self.on_new_id()
 
     def use_json_rules(self, rules: int) -> None:
-        """Set the primary's JSON compatibility flags (protocol/json_rules).
+        """Set the primary's JSON compatibility flags (protocol/settings/json_rules).
 
         If the flags change, this server's own replicas are made to reconnect, so that they learn
         the new ones.

@@ -57,7 +57,7 @@ class LinkStatus:
     local_address: str = ""
     primary_port: int = 0  # the primary's port for clients that we relay to it; 0: unknown
     relay_id: str = ""  # ties the relayed clients to this link, if the primary supports it
-    json_rules: int = 0  # the primary's flags from protocol/json_rules
+    json_rules: int = 0  # the primary's flags from protocol/settings/json_rules
     input_bytes: int = 0
     rounds: int = 0
     dependent_rounds: int = 0

@@ -15,8 +15,8 @@ import sys
 from collections.abc import Sequence
 from typing import Final, TextIO
 
+from protocol.settings.words import quote_word, split_words
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
-from protocol.words import quote_word, split_words
 from router.common.log import LineFormatter
 from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable, lookup

@@ -31,7 +31,7 @@ from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
 from persistence.files.mode_file import Mode
 from persistence.files.ownership import DirectoryInUse
-from protocol.cluster_mode import is_cluster_node
+from protocol.settings.cluster_mode import is_cluster_node
 from protocol.version import REPORTED
 from router.acl.users import Acl, UsersError
 from router.command_line import Finished, read_command_line
@@ -99,7 +99,7 @@ def pin_program() -> None:
     router/common/pinned_code.py.
     """
     import router.control.server  # noqa: F401
-    from protocol.docs_files import docs_by_group
+    from protocol.introspection.docs_files import docs_by_group
     from router.common.pinned_code import SERVER_LIBRARIES, SERVER_PACKAGES, pin
 
     docs_by_group()

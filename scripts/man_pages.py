@@ -12,8 +12,8 @@ from pathlib import Path
 
 import click
 
+from protocol.settings.words import quote_word
 from protocol.version import SHARDIS_VERSION
-from protocol.words import quote_word
 from router.command_line import USAGE
 from router.config import DIRECTIVES
 from sentinel.command_line import USAGE as SENTINEL_USAGE

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
 
-from protocol.command_docs import Argument, Docs, docs_of
 from protocol.command_info import categories_of
 from protocol.commands import Command, F, Place
+from protocol.introspection.command_docs import Argument, Docs, docs_of
 from router.config.directives import BY_NAME, DIRECTIVES, LINES_ONLY, OWN, Directive, Mark
 from router.config.kinds import INT_MAX, Bool, Choice, Integer
 from router.config.no_effect import NOT_ACTED_ON

@@ -14,7 +14,7 @@ import uvloop
 
 from actors.system.descriptors import TooFewDescriptors, clients_at_start
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
-from protocol.docs_files import docs_by_group
+from protocol.introspection.docs_files import docs_by_group
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import UsersError
 from router.command_line import Finished

@@ -283,5 +283,5 @@ def no_linked_keys() -> None:
 
     That record is global to the process, so it would otherwise carry over from earlier files.
     """
-    if links := sys.modules.get("protocol.links"):
+    if links := sys.modules.get("shards.series_tables.links"):
         links.renew_marks()

@@ -13,7 +13,7 @@ import resource
 from collections.abc import Mapping
 from typing import Any, Final
 
-from protocol.cluster_mode import has_shard_ports
+from protocol.settings.cluster_mode import has_shard_ports
 
 OWN_DESCRIPTORS: Final = 64
 """Descriptors for libraries, the server log, the connection to the router and listeners."""

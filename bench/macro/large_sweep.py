@@ -20,8 +20,8 @@ from bench.macro.scenarios import Options, say, session
 from bench.macro.servers import Server, ServerFailed, Variant
 from bench.macro.sweep import PUBLISHED, RECEIVE_BYTES, REFERENCE
 from bench.macro.throughput import table
+from protocol.client.requests import encode
 from protocol.replies import replies
-from protocol.requests import encode
 
 Args = list[bytes]
 

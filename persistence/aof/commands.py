@@ -17,7 +17,7 @@ from persistence.files.crc64 import checksum
 from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.dump import as_restore
 from persistence.rdb.loader import RdbLoader
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 

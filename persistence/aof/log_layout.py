@@ -53,7 +53,7 @@ from persistence.files.slot_files import (
     read_slot_map,
     slot_map,
 )
-from protocol.key_groups import NO_GROUPS, KeyGroups
+from protocol.settings.key_groups import NO_GROUPS, KeyGroups
 
 BEING_MADE: Final = "resharding"
 COUNTS: Final = "resharded"

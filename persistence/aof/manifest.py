@@ -18,7 +18,7 @@ from typing import Final
 from persistence.files.disk import replace_file
 from persistence.files.identity import dataset_in, identity_lines
 from persistence.files.layout import LayoutError
-from protocol.words import quote_word, split_words
+from protocol.settings.words import quote_word, split_words
 
 LINE_BYTES_MAX: Final = 1024
 BASE: Final = "b"

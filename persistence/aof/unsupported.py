@@ -7,8 +7,8 @@ from typing import Final
 
 from actors.system.redaction import redacted
 from persistence.rdb.unsupported import payload_refusal, refusal
+from protocol.introspection.unsupported import data_type, written_key
 from protocol.modules import module_of
-from protocol.unsupported import data_type, written_key
 
 KEY_SHOWN_BYTES_MAX: Final = 200
 

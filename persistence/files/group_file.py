@@ -21,7 +21,7 @@ from typing import Final
 
 from persistence.files.durable import replace_file
 from persistence.files.layout import parse_groups
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from protocol.slots import active_groups
 
 GROUP_FILE: Final = "shards.groups"

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from protocol.key_groups import NO_GROUPS, KeyGroups, RuleError
+from protocol.settings.key_groups import NO_GROUPS, KeyGroups, RuleError
 from protocol.slots import SLOTS
 
 MANIFEST: Final = "shards.manifest"

@@ -32,7 +32,7 @@ from persistence.files.layout import (
     ranges_in,
     read_manifest,
 )
-from protocol.key_groups import NO_GROUPS, KeyGroups
+from protocol.settings.key_groups import NO_GROUPS, KeyGroups
 from protocol.slots import SLOTS, active_groups
 
 SLOT_MAP: Final = "shards.slots"

@@ -15,7 +15,7 @@ from shards.types.kinds cimport EntryType
 from shards.types.registry cimport VERSION_BITS, find_module_type, module_name
 
 from actors.system.redaction import redacted
-from protocol import unsupported
+from protocol.introspection import unsupported
 from protocol.datatypes import BY_NAME
 
 cdef enum:

@@ -19,7 +19,7 @@ import socket
 from typing import Final, cast
 
 from protocol.knobs import knob
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from replication.primary.request import SyncRequest, enable_nagle
 from replication.stream.endpoint import read_wakeups
 from sessions.commands.replication import Handshake

@@ -7,7 +7,7 @@ While a single client keeps calling WAIT, the next write goes out at once with a
 The replicas' round trip then overlaps the client's. A wrong guess costs one GETACK.
 """
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 
 cimport cython
 from libc.stdint cimport int64_t

@@ -25,8 +25,8 @@ from actors.ipc.boot import Boot
 from actors.ipc.control import ControlLink
 from actors.ipc.messages import GiveOrder, ToChild, ToRouter
 from actors.system.scheduling import apply_scheduling
-from protocol.replica_mode import has_fence
-from protocol.requests import encode
+from protocol.client.requests import encode
+from protocol.settings.replica_mode import has_fence
 from protocol.table import NativeTable
 from replication import orders
 from replication.checkpoint import Checkpoint

@@ -15,7 +15,7 @@ import contextlib
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 from replication.replica.errors import LinkError
 from replication.replica.loading import ask_router
 

@@ -11,8 +11,8 @@ import re
 from collections.abc import Generator, Mapping
 from typing import Any, Final, NamedTuple
 
-from protocol.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
-from protocol.requests import encode
+from protocol.client.requests import encode
+from protocol.settings.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
 from replication.history import Position
 from replication.replica.errors import LinkError, printable
 
@@ -38,7 +38,7 @@ class Resync(NamedTuple):
     replid: str
     offset: int
     json_rules: int = 0
-    """If the primary is itself a replica: its own primary's flags from protocol/json_rules."""
+    """If the primary is itself a replica: its primary's flags from protocol/settings/json_rules."""
 
 
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:

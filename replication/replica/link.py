@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from actors.ipc.messages import AdmitPrimary
-from protocol.cluster_mode import is_cluster_node
+from protocol.settings.cluster_mode import is_cluster_node
 from replication.replica import handshake
 from replication.replica.acks import Acks
 from replication.replica.applier import Applier

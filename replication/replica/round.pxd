@@ -35,7 +35,7 @@ cdef class Round:
     cdef readonly dict steps            # wave -> (database, id, arguments) of the step after it
     cdef readonly dict assumed_small    # index in `values` -> the key that it is to be a copy of
     cdef readonly bint is_ordered
-    cdef char old_json_rules            # the flags of protocol/json_rules, which every part names
+    cdef char old_json_rules            # protocol/settings/json_rules; every part names them
     cdef uint32_t sequence              # the place of the next command
     cdef uint32_t shard_count
     cdef list table                     # Part or None, at wave * shard_count + shard

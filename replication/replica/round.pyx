@@ -1,6 +1,6 @@
 """Rounds and their parts; see round.pxd."""
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize

@@ -6,9 +6,9 @@ from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
 from protocol.errors import CommandError
-from protocol.requests import encode
+from protocol.client.requests import encode
 from protocol.strategies import Selection
-from protocol.timeseries_settings import COMPACTION, default_rules, stated_compaction
+from protocol.settings.timeseries import COMPACTION, default_rules, stated_compaction
 from replication.replica.cluster_commands import NAMES, translate
 from replication.replica.errors import BadData, printable
 from replication.replica.framing import FRAMING
@@ -23,7 +23,7 @@ from protocol.cross cimport (
     CROSS_ALL_OR_NONE, CROSS_COMPUTE, CROSS_MOVE, CROSS_PER_KEY, CROSS_RENAME,
     TRAIT_MAY_LEAVE_DATABASE,
 )
-from protocol.links cimport is_append, mark_linked, needs_links
+from shards.series_tables.links cimport is_append, mark_linked, needs_links
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.reply cimport reply_bulk, reply_header

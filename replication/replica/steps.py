@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from protocol.client.requests import encode
 from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.replies import replies
-from protocol.requests import encode
 from replication.replica.parts import APPENDS, APPLY, Outcome, outcome_of, strings
 from router.worker.commands.multi_shard import run_command
 from router.worker.transactions.merge import bulk, is_error

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from protocol import unsupported
 from protocol.command_info import CATEGORIES, categories_of
 from protocol.commands import CommandTable, F
+from protocol.introspection import unsupported
 from protocol.modules import MODULE_CATEGORIES
 
 ADMIN: Final = "admin slow dangerous"

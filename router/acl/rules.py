@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
-from protocol.admin_aliases import FORMER_COMMANDS
-from protocol.words import bytes_of, quote_word, split_words, text_of
+from protocol.introspection.admin_aliases import FORMER_COMMANDS
+from protocol.settings.words import bytes_of, quote_word, split_words, text_of
 from router.acl.catalog import Catalog, Entry
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 from actors.ipc.messages import ChangeUsers
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
+from protocol.settings.words import bytes_of
 from protocol.table import NativeTable
 from protocol.version import REPORTED
-from protocol.words import bytes_of
 from router.acl.catalog import Catalog
 from router.acl.log import AclLog
 from router.acl.rules import (

@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.listening import Listener
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 
 NOT_SUPPORTED: Final = {
     errno.ENOPROTOOPT,

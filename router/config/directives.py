@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Final
 
+from protocol.settings.words import text_of
 from protocol.version import REDIS_VERSION
-from protocol.words import text_of
 from router.config.endpoints import Endpoints
 from router.config.key_groups import GroupRules
 from router.config.kinds import (

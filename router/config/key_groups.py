@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
-from protocol.words import split_words
+from protocol.settings.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
+from protocol.settings.words import split_words
 from router.config.kinds import Rewritten, ValueRefused
 
 DIRECTIVE: Final = "key-group"

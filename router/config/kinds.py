@@ -18,9 +18,9 @@ from typing import Any, Final, Protocol
 
 from actors.system.scheduling import parse_cpulist
 from protocol.numbers import parse_double
-from protocol.timeseries_settings import default_rules
+from protocol.settings.timeseries import default_rules
+from protocol.settings.words import bytes_of, quote_word
 from protocol.version import version_number
-from protocol.words import bytes_of, quote_word
 
 INT_MIN: Final = -(2**31)
 INT_MAX: Final = 2**31 - 1

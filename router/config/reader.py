@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
+from protocol.settings.words import split_words, text_of
 from protocol.version import REDIS_VERSION
-from protocol.words import split_words, text_of
 from router.config.kinds import ValueRefused
 
 INCLUDE_DEPTH_MAX: Final = 64

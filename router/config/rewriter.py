@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files.durable import sync_directory
-from protocol.words import bytes_of, split_words, text_of
+from protocol.settings.words import bytes_of, split_words, text_of
 from router.config.directives import LINES_ONLY, lookup
 from router.config.kinds import Rewritten
 from router.config.newer import WITHOUT_EFFECT

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from protocol.words import split_words
+from protocol.settings.words import split_words
 from router.config.directives import lookup
 from router.config.kinds import Master, Rewritten, ValueRefused
 from router.config.reader import read_text

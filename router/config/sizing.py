@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actors.system.container import processors
-from protocol.cluster_mode import has_shard_ports, is_cluster_node
+from protocol.settings.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
 
 AUTO: Final = "auto"

@@ -8,12 +8,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from protocol.cluster_mode import is_cluster_node
 from protocol.errors import LOADING
 from protocol.modules import MODULES
 from protocol.patterns import glob_match
+from protocol.settings.cluster_mode import is_cluster_node
+from protocol.settings.words import bytes_of, split_words, text_of
 from protocol.version import REPORTED
-from protocol.words import bytes_of, split_words, text_of
 from router.config.directives import (
     BY_NAME,
     DIRECTIVES,

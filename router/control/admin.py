@@ -12,11 +12,11 @@ from typing import Any, Final, TypeVar
 
 from actors.ipc.messages import Caller, RunAdmin
 from protocol import commands
-from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F, Place, Request, Response
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
+from protocol.introspection.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.reply import Reply
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 from router.common.log import logger
 from router.config import Config, SetError, is_sensitive
 from router.control.components import Components, inject

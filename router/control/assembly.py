@@ -19,7 +19,7 @@ from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from cluster.slot_map import Slots, store_if_unusable
 from persistence.aof.annotations import map_checksum
 from persistence.files.layout import LayoutError
-from protocol.cluster_mode import is_cluster_node
+from protocol.settings.cluster_mode import is_cluster_node
 from router.acl.users import Acl
 from router.common.daemon import write_pidfile
 from router.common.directory import PrivateDirectory

@@ -12,7 +12,7 @@ from actors.system.descriptors import fit_maxclients
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files.ownership import DirectoryInUse
 from protocol.errors import CommandError
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, set_failed

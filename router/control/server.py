@@ -14,8 +14,6 @@ from persistence.directory import Names, stored_dataset
 from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
 from persistence.files.unloaded import RDB
-from protocol.label_weights import renew_weights
-from protocol.links import renew_marks
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config
@@ -38,6 +36,8 @@ from router.control.supervisor.watchdog import Watchdog
 from router.control.topology.retry import MoveError
 from router.control.topology.slot_migration.rebalancing import Rebalancing
 from sessions.acl.renames import RenameError, renames_of
+from shards.series_tables.label_weights import renew_weights
+from shards.series_tables.links import renew_marks
 
 DRAIN_SECONDS_MAX: Final = 10.0
 """How long an exiting router waits for its pending file operations."""

@@ -10,7 +10,7 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from router.shape import policy
 from router.shape.load import Load, Machine, average
 from router.shape.policy import Advice

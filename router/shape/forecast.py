@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Final
 
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from router.shape.traffic import Kind, Request, Sample
 
 # These costs are rounded measurements, and can only veto a split. Dependent requests have no price,

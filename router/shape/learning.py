@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, compress, islice
 from typing import Final
 
-from protocol.key_groups import (
+from protocol.settings.key_groups import (
     ENCODED_BYTES_MAX,
     NO_GROUPS,
     RULES_MAX,

@@ -14,8 +14,8 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from protocol.key_groups import KeyGroups
 from protocol.knobs import knob
+from protocol.settings.key_groups import KeyGroups
 from router.shape.forecast import Forecast
 from router.shape.learning import learn_groups, prune_groups
 from router.shape.load import Load, Machine

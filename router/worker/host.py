@@ -18,10 +18,9 @@ from lua.flags import ScriptFlags, flags_of_call
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import OVERSIZE_REPLY, CommandError
-from protocol.links import needs_plan
 from protocol.run_flags import REPLY_OFF
+from protocol.settings.transit import transit_budget
 from protocol.table import NativeTable
-from protocol.transit import transit_budget
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
 from router.worker.blocking.handover import Handover
@@ -48,6 +47,7 @@ from sessions.host.clients import ClientControl, Readmit
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 from sessions.stats.disconnections import close_for_output
+from shards.series_tables.links import needs_plan
 
 INTERPRETER_BYTES_MAX = 1 << 30
 """The memory limit of one Lua interpreter."""

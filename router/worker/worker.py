@@ -33,10 +33,8 @@ from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.commands import Command
 from protocol.errors import STUCK
-from protocol.link_windows import join_windows
-from protocol.replica_mode import enforced_maxmemory
 from protocol.scan_pages import reset_scan_stats, scan_stats
-from protocol.search_settings import SEARCH
+from protocol.settings.replica_mode import enforced_maxmemory
 from protocol.slots import key_slot
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
@@ -67,6 +65,8 @@ from sessions.net.connections import Connections
 from sessions.net.fused_loop import FusedLoop, Unsupported
 from sessions.net.spinning import AUTOMATIC, Spinning, working_seconds
 from sessions.stats.slowlog import Monitor
+from shards.modules.search.index.settings import SEARCH
+from shards.series_tables.link_windows import join_windows
 
 GARBAGE_INTERVAL_SECONDS = 5.0
 CRON_SECONDS = 0.1

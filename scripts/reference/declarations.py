@@ -7,8 +7,8 @@ docs/reference/directives.md. Regenerating that page preserves them.
 import re
 from collections.abc import Iterator
 
-from protocol.command_docs import Docs, docs_of
 from protocol.commands import Command, F
+from protocol.introspection.command_docs import Docs, docs_of
 from router.config.directives import BY_NAME, OWN, Mark
 from router.config.no_effect import NOT_ACTED_ON
 from router.config.scopes import SHARED

@@ -9,7 +9,7 @@ from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.glob import match
 from protocol.reply import Reply
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from router.common.log import logger
 from sentinel.commands.common import (
     NOT_SAVED,

@@ -9,7 +9,7 @@ from protocol.commands import F, Handler, Place, command
 from protocol.errors import NOT_INTEGER, CommandError
 from protocol.numbers import parse_int64
 from protocol.reply import Reply
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from sentinel.core.model import Group
 from sentinel.core.state import State
 

@@ -10,7 +10,7 @@ from typing import Final
 from actors.system.diagnosis import apply_diagnosis
 from protocol.glob import match
 from protocol.reply import Reply
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from router.config import ValueRefused
 from sentinel.commands.common import (
     Caller,

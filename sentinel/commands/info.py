@@ -9,8 +9,8 @@ import time
 from typing import Final
 
 from protocol.reply import Reply
+from protocol.settings.words import bytes_of, text_of
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
-from protocol.words import bytes_of, text_of
 from sentinel.commands.common import Caller
 from sentinel.core.failover import CRASH_POINTS
 from sentinel.runtime.service import Service

@@ -7,9 +7,9 @@ from typing import Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.reply import Reply
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from sentinel.commands.common import Caller, group_named, reply_fields, subcommand
 from sentinel.commands.fields import fields_of, info_age
 from sentinel.core.model import Group, Node

@@ -8,7 +8,7 @@ from typing import Any, Final
 from protocol.errors import SYNTAX, CommandError, bad_subcommand
 from protocol.replies import elements
 from protocol.reply import Reply
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 from router.control.commands.acl import reply_with_log
 from router.control.commands.shutdown import NOT_IN_PROGRESS, WORDS
 from sentinel.commands.common import Caller

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from protocol.words import bytes_of, quote_word, split_words, text_of
+from protocol.settings.words import bytes_of, quote_word, split_words, text_of
 from router.config.rewriter import MARK, replace_file
 from sentinel.config.options import canonical
 from sentinel.config.statements import Statement, dump

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from protocol.numbers import parse_int64
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 from replication.election.ballot import FIELD, Ballot
 from replication.election.identity import Identity
 from sentinel.core.address import PORT_MAX

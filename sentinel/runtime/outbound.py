@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from actors.system.diagnosis import VERBOSE
-from protocol.reply_reader import ReplyReader
-from protocol.requests import encode
-from protocol.words import bytes_of, text_of
+from protocol.client.reply_reader import ReplyReader
+from protocol.client.requests import encode
+from protocol.settings.words import bytes_of, text_of
 from router.common.log import logger
 from sentinel.core.environment import ErrorReply, Receiver
 

@@ -15,8 +15,8 @@ from actors.ipc.messages import ChangeUsers, Clients
 from protocol.errors import CommandError
 from protocol.glob import match
 from protocol.reply import Reply
+from protocol.settings.words import bytes_of
 from protocol.table import NativeTable
-from protocol.words import bytes_of
 from router.control.clients.client_pause import ClientPause
 from sentinel.runtime.system import System
 from sessions.acl.accounts import PATTERNS

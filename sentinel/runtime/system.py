@@ -9,7 +9,7 @@ from random import SystemRandom
 from typing import Final
 
 from protocol.commands import CommandTable
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from router.acl.users import Acl
 from router.common.log import logger
 from router.common.resolver import Resolver

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from protocol import unsupported
 from protocol.commands import CommandTable, F
+from protocol.introspection import unsupported
 from protocol.table import NativeTable
 
 Renames = dict[bytes, bytes]

@@ -24,9 +24,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
+from protocol.client.requests import encode
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
-from protocol.requests import encode
 from sessions.cluster.tunnel import Tunnel
 
 IDLE_SECONDS: Final = 10.0

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from protocol.command_info import categories_of, key_flags, write_command_info
 from protocol.commands import Command, F, Place, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from protocol.modules import module_of
 from protocol.patterns import glob_match
 from protocol.strategies import Local
@@ -83,7 +83,7 @@ def command_docs(session: Session, args: list[bytes], reply: Reply) -> None:
     Unknown commands are omitted, and a repeated name appears twice.
     """
     # Imported lazily, because it would add milliseconds to every server start.
-    from protocol.command_docs import write_command_docs
+    from protocol.introspection.command_docs import write_command_docs
 
     if len(args) == 2:
         chosen = _top_level(session)

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final, cast
 from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
+from protocol.settings.words import text_of
 from protocol.slots import active_groups
-from protocol.words import text_of
 from sessions.acl.permissions import PERMITTED
 
 if TYPE_CHECKING:

@@ -18,9 +18,9 @@ from typing import Any, TypeVar
 
 from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
 from actors.ipc.messages import Caller, ToRouter
+from protocol.client.requests import encode
 from protocol.commands import Command, F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
-from protocol.requests import encode
 from protocol.run_flags import REPLY_OFF
 from sessions.cluster.targets import LoopWaits, Targets
 from sessions.commands.tracking import redirections

@@ -13,8 +13,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.messages import Clients, HandoverStep, Pause
-from protocol.key_groups import KeyGroups
 from protocol.regrouping import change_groups
+from protocol.settings.key_groups import KeyGroups
 from sessions.core.dispatcher import WRITES_HELD
 from sessions.push.redirects import Entry, RedirectListener
 

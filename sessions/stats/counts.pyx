@@ -1,6 +1,6 @@
 """See counts.pxd."""
 
-from protocol.error_stats import add_error, error_code
+from protocol.introspection.error_stats import add_error, error_code
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint64_t

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from actors.ipc.messages import Slowlog
-from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
+from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.version import REPORTED
 
 ARGUMENTS_MAX = 32

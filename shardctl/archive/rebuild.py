@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from persistence.files.rdb_header import read_fields
+from protocol.client.requests import encode
 from protocol.errors import ProtocolError
-from protocol.requests import encode
 from protocol.resp import Scanner
 from shardctl.archive.objects import Mark, Snapshot, format_time, unpack
 from shardctl.archive.reader import Archive

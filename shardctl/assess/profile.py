@@ -17,7 +17,7 @@ from typing import Final
 
 from protocol.commands import Command, CommandTable, F
 from protocol.declaration import has_several
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.traffic import Request, Sample
 from shardctl.assess.monitor import Line

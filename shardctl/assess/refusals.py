@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from protocol.commands import Command, CommandTable
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from protocol.modules import QUERIES, module_of
 from protocol.reply import Reply
 from protocol.table import NativeTable

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from protocol.commands import CommandTable
-from protocol.key_groups import BUILT_IN, NO_GROUPS
+from protocol.settings.key_groups import BUILT_IN, NO_GROUPS
 from router.table import full_table
 from shardctl.assess.live import Statistics
 from shardctl.assess.monitor import Capture

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from protocol.key_groups import BUILT_IN, KeyGroups
+from protocol.settings.key_groups import BUILT_IN, KeyGroups
 from router.config.sizing import default_shards, default_workers
 from router.shape import policy
 from router.shape.forecast import Forecast

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from protocol.admin_aliases import ALIASES
+from protocol.introspection.admin_aliases import ALIASES
 from shardctl.common.client import Client, ServerError
 
 

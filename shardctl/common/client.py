@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from protocol.reply_reader import ReplyReader
-from protocol.requests import encode
-from protocol.words import bytes_of
+from protocol.client.reply_reader import ReplyReader
+from protocol.client.requests import encode
+from protocol.settings.words import bytes_of
 
 RECEIVE_BYTES: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 4 << 30

@@ -10,7 +10,7 @@ from typing import Final
 
 from crcmod.predefined import mkPredefinedCrcFun
 
-from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
+from protocol.settings.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
 from shardctl.common.client import ProtocolError, ServerError
 
 SLOTS: Final = 16384

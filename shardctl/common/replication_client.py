@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator
 from typing import Final
 
-from protocol.reply_reader import LINE_BYTES_MAX
+from protocol.client.reply_reader import LINE_BYTES_MAX
 from replication.replica.errors import LinkError
 from replication.replica.payload import Payload
 from shardctl.common.client import ProtocolError, Target, connect

@@ -16,9 +16,8 @@ from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import CHECKSUM_BYTES, PIECE_BYTES
 from persistence.rdb.unsupported import payload_type
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
-from protocol.key_specs import key_positions
-from protocol.numbers import parse_int64
-from protocol.unsupported import (
+from protocol.introspection.key_specs import key_positions
+from protocol.introspection.unsupported import (
     BITMAP,
     COMPRESSION_MAX,
     LARGE_DIGEST,
@@ -26,6 +25,7 @@ from protocol.unsupported import (
     data_type,
     written_key,
 )
+from protocol.numbers import parse_int64
 from router.table import full_table
 
 CHECKSUM_VERSION: Final = 5

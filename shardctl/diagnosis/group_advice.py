@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
-from protocol.words import bytes_of, text_of
+from protocol.settings.key_groups import NO_GROUPS, KeyGroups, Rule
+from protocol.settings.words import bytes_of, text_of
 from router.shape.traffic import Kind, Request, Sample
 from shardctl.common.client import Client, ServerError, Target, checked
 from shardctl.common.escaping import printable

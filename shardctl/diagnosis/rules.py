@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from protocol.key_groups import KeyGroups, Rule
+from protocol.settings.key_groups import KeyGroups, Rule
 from router.shape.learning import learn_groups
 from router.shape.traffic import Kind, Request, Sample
 

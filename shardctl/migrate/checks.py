@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from protocol.unsupported import data_type
+from protocol.introspection.unsupported import data_type
 from shardctl.common.render import human, number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.doctor import Finding, risk, wrong

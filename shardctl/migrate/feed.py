@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 
 from persistence.aof.backup import mapped
 from persistence.rdb.loader import RdbError
+from protocol.client.requests import encode
 from protocol.errors import ProtocolError
-from protocol.requests import encode
 from protocol.resp import Scanner
 from replication.replica import handshake
 from replication.replica.errors import LinkError

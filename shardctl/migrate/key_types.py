@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from protocol.datatypes import BY_NAME
-from protocol.unsupported import COMPRESSION_MAX, LARGE_DIGEST
+from protocol.introspection.unsupported import COMPRESSION_MAX, LARGE_DIGEST
 from shardctl.common.client import Target
 from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.servers import SCAN_COUNT, Server, parse_version

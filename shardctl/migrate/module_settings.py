@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from protocol.timeseries_settings import default_rules
+from protocol.settings.timeseries import default_rules
 from router.config.directives import BY_NAME
 from router.config.module_options import (
     BLOOM_OPTIONS,

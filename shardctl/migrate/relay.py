@@ -27,8 +27,8 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from persistence.rdb.merging import MergeError, merge
+from protocol.client.requests import encode
 from protocol.errors import ProtocolError
-from protocol.requests import encode
 from protocol.resp import Scanner
 from shardctl.common.client import Target
 from shardctl.common.render import human

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import click
 
-from protocol.key_groups import COLON, NONE, KeyGroups, Rule, RuleError
-from protocol.words import bytes_of, text_of
+from protocol.settings.key_groups import COLON, NONE, KeyGroups, Rule, RuleError
+from protocol.settings.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import print_json, refuse, server_command
 from shardctl.common.render import human

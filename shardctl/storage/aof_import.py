@@ -22,7 +22,7 @@ from persistence.rdb.merging import is_rdb
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import CommandError
-from protocol.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
+from protocol.settings.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
 from protocol.table import NativeTable
 from router.table import full_table
 from shardctl.storage.replay_settings import ReplaySettings

@@ -261,7 +261,7 @@ def _stage_point(
 ) -> str:
     from persistence.files.group_file import read_groups, write_groups
     from persistence.files.layout import LayoutError
-    from protocol.key_groups import BUILT_IN
+    from protocol.settings.key_groups import BUILT_IN
     from shardctl.storage.point_in_time import (
         Dataset,
         is_archive,

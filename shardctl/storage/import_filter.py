@@ -13,8 +13,8 @@ from persistence.aof.stored import MANIFEST_ENDING
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import PIECE_BYTES, is_rdb
+from protocol.client.requests import encode
 from protocol.errors import ProtocolError
-from protocol.requests import encode
 from protocol.resp import Scanner
 from shardctl.common.left_out import LeftOut
 from shardctl.common.type_filter import TypeFilter

@@ -13,7 +13,7 @@ from typing import Final
 import click
 
 from persistence.aof import manifest as manifests
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shardctl.archive.objects import BRANCH, GROUP, SEGMENT, SNAPSHOT, Mark, format_time
 from shardctl.archive.reader import Archive
 from shardctl.archive.rebuild import Point, rebuild

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.local_path import Location

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from protocol.glob import match
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, checked
 from shardctl.undo.renumbering import COUNT, Renumbering, counter_value
 from shardctl.undo.values import SPLIT_BYTES, Command, Values

@@ -25,7 +25,7 @@ from collections.abc import Iterable, Iterator
 from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 from shardctl.common.client import Client, ServerError
 from shardctl.common.status import parse_clients, parse_info, take_keyspace
 from shardctl.undo.plan import Policy, Transfer, UndoError, batched, scan

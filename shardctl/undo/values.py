@@ -7,8 +7,8 @@ from typing import Final
 
 from persistence.aof.value_commands import value_commands
 from persistence.rdb.dump import dump, is_intact, restore
+from protocol.client.reply_reader import ReplyReader
 from protocol.reply import Reply
-from protocol.reply_reader import ReplyReader
 from shards.inspect.digest_parts import EMPTY
 from shards.inspect.value_digest import mix_value
 from shards.keyspace.keyspace import Keyspace

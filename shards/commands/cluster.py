@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, Request, Response, command
 from protocol.errors import CLUSTER_DISABLED, NOT_INTEGER, CommandError
-from protocol.key_groups import KeyGroups
 from protocol.numbers import parse_int64
+from protocol.settings.key_groups import KeyGroups
 from protocol.slots import SLOTS, active_groups, key_slot, keys_outside, mask_of
 from protocol.strategies import FanOut
 from shards.commands.propagation import UNLINK_KEYS_MAX

@@ -6,6 +6,7 @@ import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from protocol.client.requests import decode
 from protocol.commands import F, Keys, Place, Request, Response, command
 from protocol.errors import (
     NOT_IN_CLUSTER,
@@ -15,10 +16,9 @@ from protocol.errors import (
     unknown_subcommand,
 )
 from protocol.glob import matching
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.replies import elements
-from protocol.requests import decode
 from protocol.scan_pages import merge_pages
 from protocol.strategies import Compute, FanOut, PerKey, Rename, Stepwise
 from shards.arguments.options import Option, Options, int32, word

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from protocol.commands import F, Keys, command
 from protocol.errors import bad_subcommand, unknown_subcommand
 from protocol.glob import matching
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.slots import key_slot
 from shards.lane.native_only import native_only
 

@@ -9,7 +9,7 @@ from persistence.rdb.libraries import pack_libraries, unpack_libraries
 from protocol.commands import F, Keys, Place, Request, Response, command
 from protocol.errors import CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.strategies import FanOut
 from shards.commands.propagation import propagate_libraries
 from shards.lane.native_only import native_only

@@ -11,7 +11,7 @@ from zlib import crc32
 from protocol.commands import F, Keys, Place, command
 from protocol.errors import NO_SUCH_KEY, SYNTAX, CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.strategies import InPlace
 from shards.arguments.options import INT32_MAX, Option, Options, int64, word

@@ -14,7 +14,7 @@ from protocol.errors import (
     quoted,
     unknown_subcommand,
 )
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.reply import Reply
 from protocol.strategies import PerStream
 from shards.arguments.options import INT64_MAX, int64, word

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from protocol.json_rules import ALL_RULES, SHARDIS_0_2, UNCERTAIN_SHIFT, rules_of_release
+from protocol.settings.json_rules import ALL_RULES, SHARDIS_0_2, UNCERTAIN_SHIFT, rules_of_release
 from protocol.version import REDIS_VERSION
 from shards.views.field_expiry import has_field_ttls
 
@@ -32,7 +32,7 @@ VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
 
 
 def json_rules_after(base: RdbLoader, keyspace: Keyspace, *, is_import: bool = False) -> int:
-    """Return the protocol/json_rules flags for replaying the commands after an AOF's `base`.
+    """Return the protocol/settings/json_rules flags for replaying what follows an AOF's `base`.
 
     The flags say whether JSON paths behave as in Redis or as in shardis. Redis's behavior is chosen
     only if Redis wrote the base file and `shardctl import` is reading it (`is_import`). `keyspace`

@@ -35,7 +35,7 @@ from persistence.files.disk import open_for_append, replace_file
 from persistence.files.layout import LayoutError
 from persistence.rdb.loading import LoadError
 from persistence.snapshot.snapshot import Snapshot
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from protocol.slots import active_groups
 from shards.durability.aof_files import AofFiles
 from shards.durability.aof_origin import TAKEN_OVER

@@ -26,8 +26,8 @@ from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError
-from protocol.json_rules import SHARDIS_0_2
 from protocol.knobs import knob
+from protocol.settings.json_rules import SHARDIS_0_2
 from shards.durability.aof_origin import json_rules_after
 from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner

@@ -38,7 +38,7 @@ from persistence.files.slot_files import read_slot_map
 from persistence.rdb.loading import LoadError
 from persistence.rdb.merging import MergeError, merge
 from persistence.snapshot.snapshot import Snapshot
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from protocol.slots import SLOTS, active_groups, keys_outside
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
 from shards.execution.batch.replay import run_part

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from protocol.errors import NOT_INTEGER, CommandError, bad_subcommand
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.replies import elements
 from protocol.reply import Reply

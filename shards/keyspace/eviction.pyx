@@ -3,7 +3,7 @@
 cimport cython
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
-from protocol.link_usage cimport find_usage
+from shards.series_tables.link_usage cimport find_usage
 from protocol.native cimport likely, prefetch
 from protocol.slots cimport SLOTS
 from shards.keyspace.entry cimport (

@@ -36,7 +36,7 @@ class Settings:
     cf_max_iterations: int
     stream_idmp_duration: int
     stream_idmp_maxsize: int
-    old_json_rules: int  # the flags of protocol/json_rules for the running command
+    old_json_rules: int  # the flags of protocol/settings/json_rules for the running command
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     aof_file: object  # identifies the incr file that is being written; None without one

@@ -7,7 +7,7 @@ clients) hangs on `changed`, so that no handler can do half of it. Like the nati
 
 from random import Random
 
-from protocol.links import link_new_keys
+from shards.series_tables.links import link_new_keys
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE

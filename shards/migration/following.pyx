@@ -21,7 +21,7 @@ Contract
 
 from collections import deque
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE

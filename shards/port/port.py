@@ -19,10 +19,10 @@ from actors.ipc.boot import Topology
 from actors.ipc.page import SharedPage
 from lua.flags import ScriptFlags, command_flags, flags_of_call
 from persistence.files.layout import slots_mask
+from protocol.client.requests import encode
 from protocol.commands import Command, Place
 from protocol.errors import CommandError
 from protocol.instants import time_reply
-from protocol.requests import encode
 from protocol.slots import SLOTS
 from protocol.table import NativeTable
 from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS, Cluster

@@ -6,13 +6,13 @@ from typing import Any
 
 from actors.ipc.boot import Boot
 from actors.system.diagnosis import apply_diagnosis
-from protocol.replica_mode import enforced_maxmemory
-from protocol.search_settings import SEARCH
+from protocol.settings.replica_mode import enforced_maxmemory
 from sessions.stats.slowlog import Monitor
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
 from shards.lane.context import Settings
+from shards.modules.search.index.settings import SEARCH
 from shards.port.port import ShardPort
 from shards.process.key_sampling import KeySampling
 

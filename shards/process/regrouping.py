@@ -12,8 +12,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc import messages
-from protocol.key_groups import KeyGroups
 from protocol.regrouping import begin_relinking, end_relinking
+from protocol.settings.key_groups import KeyGroups
 from shards.keyspace.relinking import Relinker
 
 if TYPE_CHECKING:

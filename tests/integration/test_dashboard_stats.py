@@ -12,7 +12,7 @@ import pytest
 from dashboard.latency import FIELD
 from dashboard.shard_history import RANGES, SERIES
 from dashboard.stats import parse_histogram
-from protocol.requests import encode
+from protocol.client.requests import encode
 from tests.support.browsing import Browser
 from tests.support.patience import attempts
 from tests.support.servers import Configuration, Shardis, free_port

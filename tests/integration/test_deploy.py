@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from protocol.settings.words import split_words
 from protocol.version import SHARDIS_VERSION
-from protocol.words import split_words
 from router.config import DIRECTIVES, Config
 from shardctl.main import main
 from tests.support.launcher import LAUNCHER

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.backup_week import Recorder
-from protocol.key_groups import BUILT_IN
+from protocol.settings.key_groups import BUILT_IN
 from shardctl.archive.objects import Mark
 from shardctl.archive.stores import open_store
 from shardctl.common.key_slots import key_slot

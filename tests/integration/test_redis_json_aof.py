@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 MIXED = '{"a":1,"b":[1]}', "JSON.NUMINCRBY k $.*[?(@>0)] 1"
 """A document and a command. Old RedisJSON increments both numbers, newer only the second.
 
-The fix is in RedisJSON 2.8.18 and Redis 8.6.1, among others (see protocol/json_rules.py).
+The fix is in RedisJSON 2.8.18 and Redis 8.6.1, among others (see protocol/settings/json_rules.py).
 """
 
 

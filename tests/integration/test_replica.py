@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from protocol.json_rules import rules_of_redis
+from protocol.settings.json_rules import rules_of_redis
 from tests.support import certificates, newest_rdb
 from tests.support.patience import until
 from tests.support.rdb_writer import sealed

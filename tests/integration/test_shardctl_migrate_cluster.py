@@ -13,7 +13,7 @@ from itertools import count
 
 import pytest
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shardctl.common.key_slots import key_slot
 from shardctl.migrate import live as migrate_live
 from shardctl.migrate.feed import Stream

@@ -6,7 +6,7 @@ permission as its subcommand.
 
 import pytest
 
-from protocol.admin_aliases import ALIASES
+from protocol.introspection.admin_aliases import ALIASES
 from tests.support.shardctl import as_json
 
 OK = b"+OK\r\n"

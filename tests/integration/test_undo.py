@@ -11,7 +11,7 @@ import click
 import pytest
 import redis
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shardctl.archive.objects import Branch, Mark, compress_object, segment_stem, snapshot_stem
 from shardctl.lifecycle.demo import SERVER, Demo
 from shardctl.storage.aof_import import aof_files, load

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from protocol.command_docs import docs_of
 from protocol.command_info import categories_of, write_command_info
 from protocol.commands import Command, CommandTable, F, Keys
+from protocol.introspection.command_docs import docs_of
 from protocol.modules import module_of
 from protocol.reply import Reply
 from tests.meta.sources import ROOT

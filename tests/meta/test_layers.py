@@ -21,7 +21,7 @@ from tests.meta.sources import PACKAGES, PROJECT, ROOT, modules, tracked
 # The layers, lowest first. Packages in the same layer may import each other.
 ROOMS = (
     ("protocol", "actors"),
-    ("shards.memory",),
+    ("shards.memory", "shards.series_tables"),
     ("shards.types",),
     ("sessions",),
     ("shards.keyspace",),

@@ -199,9 +199,11 @@ def check_contents(names: list[str]) -> None:
     private = [name.removeprefix("shardis/_server/") for name in names]
     built = {name.partition(".")[0] for name in private if name.endswith(".so")}
     assert built == {str(path.with_suffix("")) for path in EXTENSIONS}
-    documentation = {str(path) for path in tracked() if path.parts[:2] == ("protocol", "docs")}
+    documentation = {str(path) for path in tracked() if path.match("protocol/introspection/docs/*")}
     assert documentation
-    assert documentation == {name for name in private if name.startswith("protocol/docs/")}
+    assert documentation == {
+        name for name in private if name.startswith("protocol/introspection/docs/")
+    }
     assert {str(path) for path in modules(".py")} <= {*private, *names}
 
 

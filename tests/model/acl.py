@@ -7,7 +7,7 @@ compares the two.
 from __future__ import annotations
 
 from protocol.commands import Command, CommandTable, F
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from protocol.numbers import parse_int64
 from protocol.patterns import glob_match
 from router.acl.rules import READ, WRITE, Selector, User

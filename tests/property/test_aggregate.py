@@ -11,11 +11,11 @@ from collections import Counter, defaultdict
 import pytest
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate import rounds, source, steps
 from shards.modules.search.expressions.functions import FUNCTIONS
 from shards.modules.search.expressions.parser import Expression
 from shards.modules.search.expressions.values import text
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 from tests.support.aggregation import Shards, encode, named
 

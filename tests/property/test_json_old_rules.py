@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from protocol.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2, rules_of_redis
+from protocol.settings.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2, rules_of_redis
 from replication.replica.handshake import greet
 from shards.execution.batch.replay import run_replicated
 from tests.property.test_moving_values import Logged

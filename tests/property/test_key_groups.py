@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from protocol import slots
-from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule, RuleError
+from protocol.settings.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule, RuleError
 from router.config.key_groups import configured_groups
 from shardctl.common.key_slots import key_slot
 

@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 from persistence.snapshot.snapshot import Snapshot
-from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.regrouping import begin_relinking, change_groups, end_relinking, generation
+from protocol.settings.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.slots import key_slot
 from shards.keyspace.eviction import Evictor
 from shards.keyspace.keyspace import Keyspace

@@ -8,11 +8,11 @@ from random import Random
 import pytest
 
 from protocol.errors import OVERSIZE_REPLY
-from protocol.label_weights import reads_much, weigh
-from protocol.links import renew_marks
 from shards.execution.undo.undo import Undo
 from shards.modules.timeseries.labels import purge_labels
 from shards.modules.timeseries.merging import merge_streams
+from shards.series_tables.label_weights import reads_much, weigh
+from shards.series_tables.links import renew_marks
 from tests.property.test_key_listing import LONG_READ, READER
 from tests.support.shard import TABLE, Shard, call_in, run
 from tests.support.slots import SLOTS, slot

@@ -10,10 +10,10 @@ import pytest
 
 from persistence.rdb.dump import as_restore
 from persistence.snapshot.snapshot import Snapshot
-from protocol.links import renew_marks
 from shards.execution.undo.undo import Undo
 from shards.keyspace.eviction import Evictor
 from shards.migration.sizing import measure_slot
+from shards.series_tables.links import renew_marks
 from tests.property.test_bloom import damaged
 from tests.property.test_moving_values import Logged, digests
 from tests.property.test_sketches import replay

@@ -15,8 +15,8 @@ from persistence.aof.commands import commands_of
 from persistence.rdb.dump import restore
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.snapshot.snapshot import Snapshot
+from protocol.client.requests import decode
 from protocol.replies import replies
-from protocol.requests import decode
 from shards.execution.undo.undo import Undo
 from shards.migration.sizing import measure_slot
 from shards.modules.vectorset.filters import FILTER_BYTES_MAX

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from sentinel.core import gossip
 from sentinel.core.environment import ErrorReply
 from sentinel.core.messages import Report

@@ -18,8 +18,8 @@ import pytest
 from actors.ipc import messages
 from actors.ipc.messages import ToChild
 from persistence.files.group_file import read_groups
-from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.regrouping import change_groups, end_relinking
+from protocol.settings.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.slots import SLOTS, active_groups, key_slot
 from router.config import Config
 from router.control.durability.aof.location import AofLocation

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from protocol.search_settings import SEARCH
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 from tests.sim.sharers import calm_world
 from tests.sim.test_batching import CALM, together

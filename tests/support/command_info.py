@@ -12,7 +12,7 @@ import json
 import sys
 from collections.abc import Iterator
 
-from protocol.admin_aliases import ALIASES
+from protocol.introspection.admin_aliases import ALIASES
 from tests.support.resp_client import Node, RespClient, parse
 
 NEWER_DATA_COMMANDS = (

@@ -20,8 +20,8 @@ from typing import Any
 
 from actors.system.disk_queue import DiskQueue
 from actors.system.process import die_with_parent
-from protocol.cluster_mode import is_cluster_node
 from protocol.datatypes import DATA_TYPES
+from protocol.settings.cluster_mode import is_cluster_node
 from protocol.version import REPORTED
 from router import main
 from router.acl import users

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from random import Random
 
-from protocol.key_groups import KeyGroups, Rule
+from protocol.settings.key_groups import KeyGroups, Rule
 from tests.support.resp_client import bulk, integer, parse
 from tests.support.servers import Server
 

@@ -23,7 +23,7 @@ from typing import Any
 from persistence.aof import manifest
 from persistence.aof.log_layout import groups_of_logs
 from persistence.snapshot.snapshot import Snapshot
-from protocol.key_groups import NO_GROUPS
+from protocol.settings.key_groups import NO_GROUPS
 from protocol.slots import use_groups
 from router.control.durability.aof.recovery import Recovery
 from router.control.supervisor.child import Child, Role

@@ -9,7 +9,7 @@ from __future__ import annotations
 from cluster.balance import STRIPE_SLOTS
 from cluster.slot_map import ranges_of
 from persistence.files import durable, layout, slot_files
-from protocol.cluster_mode import is_cluster_node
+from protocol.settings.cluster_mode import is_cluster_node
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.aof.location import AofLocation

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F
 from protocol.errors import SHOWN_BYTES_MAX, CommandError, bad_subcommand, quoted, wrong_count
-from protocol.help import help_reply
-from protocol.words import bytes_of
+from protocol.introspection.help import help_reply
+from protocol.settings.words import bytes_of
 from router.acl.log import AclLog
 from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spaces
 from router.acl.users import UsersError

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from actors.ipc.messages import Caller
 from protocol.errors import SYNTAX, CommandError, bad_subcommand
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from router.acl.users import Acl
 from router.control.admin import ADMIN, Call, admin_command
 from router.control.clients.busy_scripts import raise_if_busy

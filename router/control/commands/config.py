@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from actors.ipc.messages import Caller
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
+from protocol.settings.words import bytes_of
 from protocol.slots import active_groups
-from protocol.words import bytes_of
 from replication.status import SyncStats
 from router.control.admin import ADMIN, ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value

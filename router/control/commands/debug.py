@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F
 from protocol.errors import CommandError, quoted
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 from replication import orders
 from replication.history import new_id
 from router.common.log import logger

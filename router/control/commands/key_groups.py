@@ -21,9 +21,9 @@ from persistence.files import group_file
 from persistence.files.layout import LayoutError
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
-from protocol.key_groups import KeyGroups, Rule, RuleError
+from protocol.settings.key_groups import KeyGroups, Rule, RuleError
+from protocol.settings.words import bytes_of, text_of
 from protocol.slots import active_groups
-from protocol.words import bytes_of, text_of
 from router.acl.users import Acl
 from router.config import Config, ConfigError, ValueRefused
 from router.config.key_groups import (

@@ -7,7 +7,7 @@ from typing import Any
 
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from router.config import Config
 from router.control.admin import ADMIN, GATHERED, Call, admin_command
 from router.control.commands.replies import write_value

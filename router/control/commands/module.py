@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from protocol.commands import F
 from protocol.errors import CommandError
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.modules import write_modules
 from router.config import Config
 from router.control.admin import Call, admin_command

@@ -10,12 +10,12 @@ from typing import Any
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import Caller
-from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Request, Response
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
+from protocol.settings.cluster_mode import is_cluster_node
+from protocol.settings.words import text_of
 from protocol.version import REPORTED
-from protocol.words import text_of
 from replication.primary.request import sync_path
 from replication.report import role_reply
 from router.common.log import logger

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from protocol.errors import CommandError, wrong_count
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from router.config.module_options import SEARCH_OPTIONS, directive_value, search_directive
 from router.control.admin import ADMIN, Call, admin_command
 

@@ -11,10 +11,10 @@ from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from protocol.reply import Reply
+from protocol.settings.words import bytes_of, text_of
 from protocol.slots import SLOTS
-from protocol.words import bytes_of, text_of
 from router.config import ConfigError, saved_primary
 from router.config.kinds import ValueRefused
 from router.control.admin import LIFECYCLE, Call, admin_command

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from actors.ipc.messages import Caller, LoadScripts
 from protocol.commands import Command, CommandTable, Place
 from protocol.errors import CommandError
-from protocol.words import text_of
+from protocol.settings.words import text_of
 from router.control.admin import LIFECYCLE, Call, Handler, admin_command, is_renamed
 from router.control.group.shared_config.ledger import SCRIPT
 

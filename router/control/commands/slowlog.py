@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError, wrong_count
-from protocol.help import help_reply
+from protocol.introspection.help import help_reply
 from router.config import Config
 from router.control.admin import ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value

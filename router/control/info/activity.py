@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from protocol.commands import CommandTable, Place
-from protocol.error_stats import OVERFLOW, log_overflow
+from protocol.introspection.error_stats import OVERFLOW, log_overflow
 from router.common.info import Fields
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter

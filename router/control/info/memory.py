@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from actors.system.container import memory_bytes
 from actors.system.process_stats import own_process_stats
-from protocol.transit import transit_budget
+from protocol.settings.transit import transit_budget
 from router.common.info import Fields
 from router.control.info.figures import Figures
 from router.control.stats.stats import largest, total

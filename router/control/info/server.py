@@ -11,8 +11,8 @@ import sys
 import time
 from typing import TYPE_CHECKING, Final
 
-from protocol.cluster_mode import is_cluster_node
 from protocol.modules import MODULES
+from protocol.settings.cluster_mode import is_cluster_node
 from protocol.slots import active_groups
 from protocol.version import REPORTED, SHARDIS_VERSION
 from replication.report import replication_fields

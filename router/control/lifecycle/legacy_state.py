@@ -21,9 +21,9 @@ from typing import Final
 
 from actors.ipc.listening import Listener
 from actors.system.container import processors
+from protocol.client.requests import encode
 from protocol.replies import elements, replies
-from protocol.requests import encode
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl
 from router.common.log import logger

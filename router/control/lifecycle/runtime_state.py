@@ -12,7 +12,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from router.acl.rules import RuleError
 from router.acl.users import Acl
 from router.common.log import logger

@@ -23,8 +23,8 @@ from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import SetConfig, SyncStep
-from protocol.cluster_mode import is_cluster_node
 from protocol.errors import NO_REPLICAS
+from protocol.settings.cluster_mode import is_cluster_node
 from replication import orders
 from replication.history import Position
 from replication.report import RoleState

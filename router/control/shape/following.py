@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from actors.system.container import processors
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from protocol.slots import active_groups
 from router.config import Config
 from router.control.group.membership.queries import Queries, QueryError

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from actors.ipc.messages import TakeSample
 from protocol.commands import CommandTable, F
-from protocol.links import appends_need_plan
 from router.control.supervisor.supervisor import Supervisor
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.load import Load
 from router.shape.traffic import Kind, Request, Sample
+from shards.series_tables.links import appends_need_plan
 
 STORED_KEYS: Final = 256
 JITTER: Final = 0.1

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple, TypedDict
 
-from protocol.error_stats import CODES_MAX, OVERFLOW
+from protocol.introspection.error_stats import CODES_MAX, OVERFLOW
 
 CommandFigures = list[int]
 """One command's [calls, microseconds, rejected calls, failed calls].

@@ -15,7 +15,7 @@ batches stalled and had one member each.
 from protocol.commands import F, Place
 from protocol.errors import LOADING, CommandError
 from protocol.probes import COST_SHIFT
-from protocol.requests import encode
+from protocol.client.requests import encode
 from protocol.strategies import PerKey, Stepwise
 from protocol.value_use import value_rules
 from router.worker.batching.hints import Hints

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Final
 
-from protocol.key_groups import NO_GROUPS, shared_segments
+from protocol.settings.key_groups import NO_GROUPS, shared_segments
 
 TRACKED_MAX: Final = 256
 REPORTED_MAX: Final = 16

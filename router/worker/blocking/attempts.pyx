@@ -6,7 +6,7 @@ happened, and Unanswerable if the client must be disconnected.
 """
 
 from protocol.errors import WRONG_TYPE
-from protocol.requests import encode
+from protocol.client.requests import encode
 from protocol.strategies import with_keys
 from router.worker.blocking.request import commit, lock_and_read
 from router.worker.commands.plans import LOOKED_AT, merge_streams

@@ -25,7 +25,7 @@ from protocol.calls cimport CALL_CAPTURES, CALL_FOR_CLIENT, CALL_QUIET, CALL_REP
 from protocol.cross cimport (
     CROSS_COMPUTE, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_RENAME, TRAIT_CONVERTS,
 )
-from protocol.links cimport is_append, needs_links
+from shards.series_tables.links cimport is_append, needs_links
 from protocol.merges cimport first_error, merge, merge_fan_out
 from protocol.oversize cimport OVERSIZE_BYTES_MIN
 from protocol.replies cimport skip

@@ -5,7 +5,7 @@ therefore needs a transaction. A batch lets many appends share the cost of one, 
 EXPIRE that often follows each. Reads of linked keys, such as TS.GET LATEST, and changes of rules
 form batches of their own.
 
-A rule's source and destination are called *linked* keys (protocol/links.pxd).
+A rule's source and destination are called *linked* keys (shards/series_tables/links.pxd).
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from typing import Final
 
 from protocol.commands import Command, F
 from protocol.errors import OUT_OF_MEMORY
-from protocol.links import appends, moving_keys, needs_plan
 from router.worker.dispatch.appends import peek_appends, skip_appends
 from router.worker.transactions.merge import is_error
 from router.worker.transactions.needs import Needs, NeedsMore
@@ -35,6 +34,7 @@ from router.worker.transactions.shard_client import ShardAbsent
 from sessions.core.session import Session
 from sessions.host.barriers import Rejected
 from sessions.host.clients import Readmit
+from shards.series_tables.links import appends, moving_keys, needs_plan
 
 CALLS_MAX: Final = 512
 """The most commands in one group."""

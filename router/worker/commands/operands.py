@@ -20,7 +20,7 @@ from typing import Final
 
 from protocol.commands import Command, F
 from protocol.errors import CommandError
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from protocol.reductions import Reduction
 from protocol.run_flags import NO_TOUCH
 from protocol.strategies import Compute, Selection

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 from router.worker.transactions.async_transaction import Step, by_shard
 from router.worker.transactions.scope import Shards
 

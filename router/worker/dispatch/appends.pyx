@@ -1,4 +1,7 @@
-"""Finds the commands that may join one on a linked key (protocol/links) in its transaction."""
+"""Finds the commands that may join one on a linked key in its transaction.
+
+See shards/series_tables/links.
+"""
 
 from protocol.commands import F
 

@@ -25,7 +25,7 @@ from protocol.envelope cimport (
     TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
 from protocol.histogram cimport histogram_record
-from protocol.links cimport needs_links
+from shards.series_tables.links cimport needs_links
 from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed

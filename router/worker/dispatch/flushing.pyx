@@ -8,7 +8,7 @@ from protocol.buffer cimport buffer_free
 from protocol.envelope cimport (
     CANCEL_GONE, MESSAGE_CANCEL, MESSAGE_RUNS, CancelHeader, ReplyHeader, RequestHeader,
 )
-from protocol.link_windows cimport end_routing, is_flush_awaited
+from shards.series_tables.link_windows cimport end_routing, is_flush_awaited
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.group_commit cimport group_answered, group_waits

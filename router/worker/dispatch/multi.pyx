@@ -10,8 +10,8 @@ from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
 from protocol.envelope cimport (
     RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
-from protocol.link_windows cimport has_windows
-from protocol.links cimport needs_links
+from shards.series_tables.link_windows cimport has_windows
+from shards.series_tables.links cimport needs_links
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.reply cimport reply_bulk, reply_bulk_integer, reply_header

@@ -8,8 +8,8 @@ from libc.string cimport memchr
 
 from protocol.cross cimport CROSS_FAN_OUT
 from protocol.envelope cimport CommandHeader
-from protocol.link_windows cimport has_windows
-from protocol.links cimport is_append, needs_links
+from shards.series_tables.link_windows cimport has_windows
+from shards.series_tables.links cimport is_append, needs_links
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span

@@ -16,7 +16,7 @@ from protocol.envelope cimport (
     READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
     RUN_TRANSACTION, RUN_WAIT, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
 )
-from protocol.link_windows cimport has_windows
+from shards.series_tables.link_windows cimport has_windows
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.slots cimport SLOTS
@@ -81,7 +81,7 @@ cdef inline bint is_deferrable(WorkerState worker, Session session, bint is_inne
 
 
 cdef bint may_use_window(WorkerState worker) noexcept:
-    """Whether the open run must keep its position: see protocol/link_windows."""
+    """Whether the open run must keep its position: see shards/series_tables/link_windows."""
     cdef uint32_t i
     for i in range(worker.run_count if has_windows() else 0):
         if worker.table.specs[worker.headers[i].id].flags & FLAGS_APPEND == FLAGS_APPEND:

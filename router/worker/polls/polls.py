@@ -16,7 +16,7 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import ToRouter
 from actors.ipc.vitals import ROUTER
 from protocol.commands import Command, CommandTable
-from protocol.key_groups import BUILT_IN, NO_GROUPS
+from protocol.settings.key_groups import BUILT_IN, NO_GROUPS
 from protocol.slots import active_groups
 from replication.status import Status
 from router.common.info import HIDDEN, chosen_sections

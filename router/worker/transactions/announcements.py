@@ -10,7 +10,7 @@ transaction therefore takes these steps:
 3. It takes its locks and runs.
 4. It retracts the announcement.
 
-See protocol/link_windows.pxd.
+See shards/series_tables/link_windows.pxd.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from protocol.link_windows import Announcement, GracePeriod, has_joined
-from protocol.links import has_marks
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.needs import Needs
 from sessions.host.barriers import Barriers
+from shards.series_tables.link_windows import Announcement, GracePeriod, has_joined
+from shards.series_tables.links import has_marks
 
 EAGER_POLLS: Final = 8
 POLL_SECONDS: Final = 0.001

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from protocol.commands import Command, F, Place
-from protocol.link_windows import has_joined
 from protocol.slots import key_slot
 from router.worker.transactions.async_transaction import EXCLUSIVE, KEYS_ONLY, SHARED
 from router.worker.transactions.shard_client import ShardClient
+from shards.series_tables.link_windows import has_joined
 
 
 class NeedsMore(Exception):

@@ -1,7 +1,8 @@
 """Runs commands on time series whose compaction rules connect keys on different shards.
 
 For example, a TS.ADD may also have to write a sample to a rule's destination on another shard. A
-series' *links* are the names of its compaction source and destinations (protocol/links.pxd).
+series' *links* are the names of its compaction source and destinations
+(shards/series_tables/links.pxd).
 
 A command runs in a transaction, in these steps:
 
@@ -26,12 +27,12 @@ import msgpack
 
 from protocol.commands import Command, F
 from protocol.errors import CommandError, wrong_count
-from protocol.links import appends, moving_keys, needs_plan
 from protocol.strategies import PerKey, Rename
 from router.worker.transactions.async_transaction import Step
 from router.worker.transactions.merge import array, bulk, bulks, is_error, items
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
+from shards.series_tables.links import appends, moving_keys, needs_plan
 
 Args = list[bytes]
 Call = tuple[Command, Args]

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from protocol.client.requests import encode
 from protocol.errors import CommandError
-from protocol.requests import encode
 from protocol.run_flags import PLAIN
 from protocol.slots import key_slot
 from router.worker.dispatch.dispatch import WorkerDispatcher

@@ -2,7 +2,7 @@
 
 from persistence.commit.debts import release_command
 from protocol.errors import LOADING
-from protocol.requests import encode
+from protocol.client.requests import encode
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 
 cimport cython

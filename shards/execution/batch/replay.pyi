@@ -48,7 +48,7 @@ class Replay:
     commands: int
     errors: int  # commands that returned an error
     first_error: bytes | None
-    json_rules: int  # the flags of protocol/json_rules for an AOF's next commands
+    json_rules: int  # the flags of protocol/settings/json_rules for an AOF's next commands
     def __init__(self, runner: Runner, data: bytes | memoryview | mmap, start: int = 0) -> None: ...
     def step(self, budget_us: int) -> bool:
         """Replay for about `budget_us` (0: no limit). Return True when done. Raises ReplayError."""

@@ -10,10 +10,10 @@ from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from persistence.migration.staging import STAGING_PREFIX
 from protocol.commands import F, Place
-from protocol.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
+from protocol.settings.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
 from protocol.modules import module_of
 from protocol.reply import Reply
-from protocol.requests import encode
+from protocol.client.requests import encode
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -187,7 +187,7 @@ cdef class Replay:
     cdef readonly uint64_t commands
     cdef readonly uint64_t errors       # commands that were answered with one
     cdef readonly bytes first_error
-    cdef public int json_rules          # of an AOF's writer at `offset`; see protocol/json_rules
+    cdef public int json_rules          # of an AOF's writer at `offset`; see protocol/settings/json_rules
     cdef bint is_migration              # see run_followed
     cdef bint replicated                # see run_replicated for this and the next seven
     cdef bint counts_next

@@ -3,10 +3,10 @@
 import logging
 
 from protocol.commands import F, Place
-from protocol.error_stats import add_error, error_code
+from protocol.introspection.error_stats import add_error, error_code
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
 from protocol.instants import instant_us
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shards.lane.context import NeedKeys
 
 cimport cython

@@ -1,6 +1,6 @@
 """See script_stats.pxd."""
 
-from protocol import error_stats
+from protocol.introspection import error_stats
 
 cimport cython
 from libc.stdint cimport int32_t, uint32_t

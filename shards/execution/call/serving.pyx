@@ -1,7 +1,7 @@
 """Waiters run again, timed out and dropped; see serving.pxd."""
 
 from protocol.errors import DEMOTED, UNBLOCKED
-from protocol.requests import encode
+from protocol.client.requests import encode
 from protocol.strategies import PerStream
 from shards.arguments.timeouts import timeout_index
 

@@ -1,7 +1,8 @@
 """Makes a replayed JSON write have the same effect as when it first ran.
 
-Versions of Redis and shardis interpret some JSON paths differently (see protocol/json_rules). So a
-write that comes from a primary or an AOF is run with the rules of the version that wrote it.
+Versions of Redis and shardis interpret some JSON paths differently (see
+protocol/settings/json_rules). So a write that comes from a primary or an AOF is run with the rules
+of the version that wrote it.
 
 Our own AOFs do not name that version, and are always loaded with the rules of shardis 0.2.0. If a
 write would have a different effect under those rules, we log its result instead of its command.
@@ -17,7 +18,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
-from protocol.json_rules import (
+from protocol.settings.json_rules import (
     CLAMPS_INDEXES,
     KEEPS_EMPTY_ROOT,
     OLD_FILTERS,
@@ -105,9 +106,9 @@ def keeps_empty_root(ctx: Context) -> bool:
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
     """Work out which path rules an unknown Redis version applied to a replayed JSON write.
 
-    `rules` and the result are bit masks of the flags in protocol/json_rules. Each combination of
-    the flags that `rules` marks as uncertain is tried on the document at `key`. Raises CommandError
-    if the plausible combinations match different values.
+    `rules` and the result are bit masks of the flags in protocol/settings/json_rules. Each
+    combination of the flags that `rules` marks as uncertain is tried on the document at `key`.
+    Raises CommandError if the plausible combinations match different values.
     """
     # The low bits are the flags known to apply. The high bits are those that may apply.
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES

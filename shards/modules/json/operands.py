@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from protocol.commands import F, Keys
 from protocol.errors import CommandError, wrong_count
-from protocol.json_rules import SHARDIS_0_2
+from protocol.settings.json_rules import SHARDIS_0_2
 from shards.modules.json import errors, limits
 from shards.modules.json.document import admit_document, open_document
 from shards.modules.json.old_rules import AS_IN_SHARDIS, log_write, path_for_write, warn_once

@@ -11,7 +11,12 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
 from protocol.errors import CommandError
-from protocol.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2, SKIPS_FILTERED_MEMBERS
+from protocol.settings.json_rules import (
+    CLAMPS_INDEXES,
+    OLD_FILTERS,
+    SHARDIS_0_2,
+    SKIPS_FILTERED_MEMBERS,
+)
 from shards.modules.json import errors, limits
 
 CACHED_PATHS: Final = 1024
@@ -164,7 +169,7 @@ def _compile(raw: bytes) -> Path:
 def steps_under(path: Path, rules: int) -> tuple[Step, ...]:
     """Parse `path` again as another Redis or shardis version would, and return its `steps`.
 
-    `rules` holds that version's compatibility flags, from protocol/json_rules.
+    `rules` holds that version's compatibility flags, from protocol/settings/json_rules.
     """
     is_short = len(path.source) <= CACHED_PATH_BYTES_MAX
     return (_steps_cached if is_short else _steps_under)(path.source, rules)

@@ -9,9 +9,9 @@ import msgpack
 
 from protocol.commands import F, Place, command
 from protocol.replies import replies as split_replies
-from protocol.search_settings import SEARCH
 from protocol.strategies import Exchange, FanOut, Request, Rounds, Survey
 from shards.modules.search.index.access import without_documents
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
 from shards.modules.search.readiness import open_query
 

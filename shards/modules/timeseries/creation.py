@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
 from protocol.numbers import parse_double, parse_int64
+from protocol.settings.timeseries import COMPACTION, default_rules, stated_compaction
 from protocol.slots import key_slot
-from protocol.timeseries_settings import COMPACTION, default_rules, stated_compaction
 from shards.lane.effects import NO_EVENT
 from shards.modules.timeseries import peers
 from shards.modules.timeseries.model import (

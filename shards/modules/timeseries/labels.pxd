@@ -18,7 +18,7 @@ cdef struct Stub:               # the part of a Ticket that a series points to
     void *ticket
     const char *labels          # the ticket's
     size_t label_bytes
-    int64_t samples             # that its labels' weights include: see protocol/label_weights
+    int64_t samples             # that its labels' weights include: see series_tables/label_weights
 
 cdef class Ticket:
     cdef Stub stub

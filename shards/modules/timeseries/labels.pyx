@@ -4,7 +4,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint32_t
 from libc.string cimport memcmp
 
-from protocol.label_weights cimport add_weight
+from shards.series_tables.label_weights cimport add_weight
 from protocol.native cimport load32
 
 cdef extern from *:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from protocol.errors import WRONG_TYPE as PLAIN_WRONG_TYPE
 from protocol.errors import CommandError
-from protocol.timeseries_settings import AGGREGATORS as AGGREGATORS
+from protocol.settings.timeseries import AGGREGATORS as AGGREGATORS
 
 NO_KEY: Final = b"ERR TSDB: the key does not exist"
 NOT_A_SERIES: Final = b"ERR TSDB: the key is not a TSDB key"

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
-from protocol.label_weights import reads_much, selects_many
-from protocol.search_settings import SEARCH
 from protocol.strategies import Exchange, FanOut, LongRead, Request, Rounds
 from shards.modules.search.index.access import ON_ONE_NODE, is_at_shard_port
 from shards.modules.search.index.acl import ALL_KEYS, READ, KeyPatterns, permitted_keys
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.timeseries import peers, selection
 from shards.modules.timeseries.merging import LISTINGS, Part, merge_parts, merge_streams
 from shards.modules.timeseries.model import error
+from shards.series_tables.label_weights import reads_much, selects_many
 
 if TYPE_CHECKING:
     from protocol.reply import Reply

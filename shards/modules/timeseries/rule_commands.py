@@ -155,7 +155,8 @@ def windows() -> None:
     """Publish the time range of each series' current compaction bucket to the I/O workers.
 
     A sample appended within that range changes no other series, so a worker can send it without a
-    transaction. The ranges are in shared memory (protocol/link_windows.pxd). O(keys x databases)
+    transaction. The ranges are in shared memory (shards/series_tables/link_windows.pxd). O(keys x
+    databases)
     """
 
 

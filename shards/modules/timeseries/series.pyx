@@ -7,8 +7,8 @@ from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
-from protocol.label_weights cimport offer_span
-from protocol.links cimport mark_linked
+from shards.series_tables.label_weights cimport offer_span
+from shards.series_tables.links cimport mark_linked
 from protocol.native cimport likely, load32, unlikely
 from shards.memory.allocation cimport (
     Pool, malloc_usable_size, pool_alloc, pool_charge, pool_discharge, pool_free, pool_resize,

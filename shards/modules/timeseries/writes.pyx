@@ -15,8 +15,10 @@ from libc.stdlib cimport strtod
 from libc.string cimport strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.link_usage cimport share_usage
-from protocol.link_windows cimport NOW_MARGIN_MS, Window, forget_window, key_code, publish_window
+from shards.series_tables.link_usage cimport share_usage
+from shards.series_tables.link_windows cimport (
+    NOW_MARGIN_MS, Window, forget_window, key_code, publish_window,
+)
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport parse_double, parse_int64
 from protocol.reply cimport reply_header, reply_integer
@@ -176,7 +178,7 @@ cdef inline int report_sample(Context ctx, Shard *shard, const Key *key, Event e
     return 0
 
 
-# Windows: see protocol/link_windows.pxd
+# Windows: see shards/series_tables/link_windows.pxd
 
 cdef bint narrow_window(const Series *series, Window *window) noexcept nogil:
     """Reduce it to the times at which samples cause no outputs. False: there are none."""

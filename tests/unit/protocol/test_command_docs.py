@@ -12,7 +12,8 @@ import sys
 
 import pytest
 
-from protocol.command_docs import (
+from protocol.commands import Command, CommandTable, F, Place, Request, Response
+from protocol.introspection.command_docs import (
     Argument,
     DocsError,
     docs_of,
@@ -22,8 +23,7 @@ from protocol.command_docs import (
     read_entries,
     write_command_docs,
 )
-from protocol.commands import Command, CommandTable, F, Place, Request, Response
-from protocol.docs_files import FOLDER
+from protocol.introspection.docs_files import FOLDER
 from protocol.modules import module_of
 from protocol.reply import Reply
 from router.table import full_table
@@ -226,8 +226,8 @@ def test_nothing_is_read_before_the_first_question() -> None:
         " and sys.exit(3))\n"
         "import router.table\n"
         "router.table.full_table()\n"
-        "assert 'protocol.command_docs' not in sys.modules\n"
-        "from protocol.command_docs import docs_of\n"
+        "assert 'protocol.introspection.command_docs' not in sys.modules\n"
+        "from protocol.introspection.command_docs import docs_of\n"
         "print('untouched', flush=True)\n"
         "docs_of('GET')\n"
     )

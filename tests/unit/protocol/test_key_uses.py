@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from protocol.command_info import key_flags
 from protocol.commands import CommandTable, F, Keys, command
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from protocol.strategies import Compute, Stepwise
 from tests.support.resp_client import RespClient, parse
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from protocol.commands import CommandTable, Keys, command
-from protocol.key_specs import key_positions
+from protocol.introspection.key_specs import key_positions
 from protocol.table import NativeTable
 
 

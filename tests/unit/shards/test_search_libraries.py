@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from protocol.search_settings import SEARCH
 from shards.modules.search.fields.words import WORD, fold, unescape
 from shards.modules.search.index import follower
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits, results
 from shards.modules.search.query.tokens import WordFinder
 from tests.support.search import SearchShard

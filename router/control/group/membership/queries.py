@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from protocol.reply_reader import ReplyReader
-from protocol.requests import encode
-from protocol.words import bytes_of, text_of
+from protocol.client.reply_reader import ReplyReader
+from protocol.client.requests import encode
+from protocol.settings.words import bytes_of, text_of
 from router.config import Config
 from router.config.endpoints import endpoints_of
 from router.control.group.membership.decision import Address, Fields, View, info_fields

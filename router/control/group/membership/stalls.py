@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from protocol.replica_mode import has_fence
+from protocol.settings.replica_mode import has_fence
 from router.common.log import logger
 from router.config import Config
 from router.control.clients import busy_scripts

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.messages import ChangeUsers, Clients, LoadScripts
-from protocol.words import bytes_of
+from protocol.settings.words import bytes_of
 from router.common.log import logger
 from router.config import SetError, scopes
 from router.control.group.shared_config.state import SharedState

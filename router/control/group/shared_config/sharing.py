@@ -21,7 +21,7 @@ from actors.system.diagnosis import apply_diagnosis
 from actors.system.disk_queue import CONFIG_DISK
 from persistence.files.layout import SHARED_FILE
 from protocol.errors import CommandError
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, scopes

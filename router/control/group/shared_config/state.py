@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.messages import ChangeUsers
-from protocol.words import bytes_of, text_of
+from protocol.settings.words import bytes_of, text_of
 from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl
 from router.common.log import logger

@@ -28,8 +28,8 @@ from actors.ipc.messages import BeginRegroup, Regroup
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
-from protocol.key_groups import KeyGroups
 from protocol.regrouping import change_groups, generation
+from protocol.settings.key_groups import KeyGroups
 from protocol.slots import active_groups
 from router.common.log import logger
 from router.config import Config

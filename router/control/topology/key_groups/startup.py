@@ -12,7 +12,7 @@ from pathlib import Path
 
 from persistence.aof import log_layout, manifest
 from persistence.files import group_file, layout, slot_files
-from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
+from protocol.settings.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
 from protocol.slots import use_groups
 from router.common.log import logger
 from router.config import Config

@@ -39,7 +39,7 @@ from actors.ipc.messages import HandoverStep
 from actors.system.disk_queue import DATA_DISK
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
-from protocol.cluster_mode import has_shard_ports, is_cluster_node
+from protocol.settings.cluster_mode import has_shard_ports, is_cluster_node
 from router.common.listeners import ListenError
 from router.common.log import logger
 from router.config import Config, set_failed

@@ -10,7 +10,7 @@ from cluster import nodes
 from cluster.locked_file import NodesFileError
 from persistence.aof import log_layout, manifest
 from persistence.files import layout, slot_files
-from protocol.cluster_mode import has_shard_ports
+from protocol.settings.cluster_mode import has_shard_ports
 from router.config import Config
 from router.control.durability.aof.location import AofLocation
 

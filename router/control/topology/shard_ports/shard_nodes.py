@@ -19,7 +19,7 @@ from actors.system.disk_queue import DATA_DISK
 from cluster.locked_file import NodesFileError
 from cluster.nodes import Identity, NodesFile, read_port_offsets, require_closed, resized
 from cluster.slot_map import Slots
-from protocol.cluster_mode import is_cluster_node
+from protocol.settings.cluster_mode import is_cluster_node
 from router.common.listeners import ListenError, Listeners, Settings, Staged, of_node
 from router.common.log import logger
 from router.config import Config

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from actors.ipc.messages import Compact, MeasureSlots, ShardMemory
 from actors.system.container import free_memory_bytes, memory_bytes
 from protocol.knobs import knob
-from protocol.transit import DEFAULT_BYTES_MIN, DEFAULT_PERCENT, transit_budget
+from protocol.settings.transit import DEFAULT_BYTES_MIN, DEFAULT_PERCENT, transit_budget
 from router.config import Config
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child

@@ -17,10 +17,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.merge import frame
 from shards.modules.search.arrays.columns import size
 from shards.modules.search.index.acl import KeyPatterns
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 
 BLOCK_ROWS = 256

@@ -7,10 +7,10 @@ import re
 from itertools import chain
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.plan import KEY, SCORE, SORTED_ROWS_DEFAULT, Plan, listed
 from shards.modules.search.aggregate.steps import Arrange, Group
 from shards.modules.search.expressions.literals import shown
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits, nodes
 from shards.modules.search.query.options import Arguments
 from shards.modules.search.query.parser import parse

@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.cursors import (
     Batch,
     Cursor,
@@ -27,6 +26,7 @@ from shards.modules.search.aggregate.source import shard_part, survey
 from shards.modules.search.expressions.literals import shown
 from shards.modules.search.index.access import View, find_index, without_documents
 from shards.modules.search.index.acl import readable_keys
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query.limits import TIMED_OUT, QueryTimeoutError
 
 if TYPE_CHECKING:

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.reducers import parse_reducer
 from shards.modules.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
 from shards.modules.search.aggregate.table import ALL_FIELDS, Name
 from shards.modules.search.expressions.literals import shown
 from shards.modules.search.expressions.parser import Expression
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 from shards.modules.search.query.content import ARRAY_DIALECT
 from shards.modules.search.query.options import Arguments, QueryOptions

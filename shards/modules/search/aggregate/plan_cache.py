@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.hybrid_plan import HybridPlan
 from shards.modules.search.aggregate.plan import Plan
+from shards.modules.search.index.settings import SEARCH
 
 PLANS_MAX = 64
 PLAN_BYTES_MAX = 1024

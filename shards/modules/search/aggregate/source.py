@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pyroaring import BitMap
 
 from protocol.knobs import knob
-from protocol.search_settings import SEARCH
 from shards.modules.search.aggregate.loader import Loader
 from shards.modules.search.aggregate.merge import Part, Request
 from shards.modules.search.aggregate.plan import SCORE, Plan
@@ -30,6 +29,7 @@ from shards.modules.search.aggregate.table import (
 )
 from shards.modules.search.arrays.columns import size
 from shards.modules.search.expressions.budget import TooLargeError
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query.run import Matches
 
 if TYPE_CHECKING:

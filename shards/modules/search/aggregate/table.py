@@ -11,7 +11,6 @@ from typing import Any, TypeAlias
 import msgpack
 
 from protocol.checkpoints import checkpoint
-from protocol.search_settings import SEARCH
 from shards.modules.search.arrays.columns import (
     MISSING,
     Coded,
@@ -27,6 +26,7 @@ from shards.modules.search.arrays.forms import Column, Rows
 from shards.modules.search.arrays.grouping import distinct
 from shards.modules.search.expressions.budget import Budget
 from shards.modules.search.expressions.nodes import Frame
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 
 Name: TypeAlias = bytes | str | tuple[bytes]

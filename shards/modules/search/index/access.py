@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.errors import CommandError
 from protocol.modules import INDEX_NOT_READY
-from protocol.search_settings import SEARCH
 from shards.modules.search.index.acl import readable_keys
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.schema.parser import quoted
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 Entries depend on no index, user or parameter value.
 """
 
-from protocol.search_settings import SEARCH
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query.options import SearchOptions
 from shards.modules.search.query.parser import Parser
 

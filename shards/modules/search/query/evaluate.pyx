@@ -3,7 +3,7 @@
 from pyroaring import BitMap
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.fields.words import fold, stem
 from shards.modules.search.query.limits import EXPANSIONS_CUT, SCORED_FILTERS_MAX
 from shards.modules.search.query.nodes import (

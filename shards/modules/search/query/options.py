@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass, field
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits, nodes, predicates
 from shards.modules.search.query.scanner import inclusive, shown, to_number
 from shards.modules.search.query.scoring import SCORERS

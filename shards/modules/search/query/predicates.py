@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator
 
 from protocol.errors import CommandError
-from protocol.search_settings import SEARCH
 from shards.modules.search.fields.words import unescape
+from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import nodes
 from shards.modules.search.query.limits import RESULTS_MAX, exceeded
 from shards.modules.search.query.scanner import (

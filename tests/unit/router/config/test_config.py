@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actors.system.scheduling import parse_cpulist
-from protocol.words import quote_word, split_words
+from protocol.settings.words import quote_word, split_words
 from router.command_line import Finished, option_lines, read_command_line
 from router.config import (
     DIRECTIVES,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from protocol.search_settings import SearchSettings
 from router.config import Config
 from router.config.directives import SCORERS
+from shards.modules.search.index.settings import SearchSettings
 from shards.modules.search.query import scoring
 
 FULL = """

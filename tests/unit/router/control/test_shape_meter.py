@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from protocol.key_groups import NO_GROUPS
-from protocol.links import renew_marks
+from protocol.settings.key_groups import NO_GROUPS
 from router.control.shape.meter import Meter
 from router.shape.forecast import Forecast
 from router.shape.traffic import Kind, Sample
+from shards.series_tables.links import renew_marks
 from tests.support.datasets import ask
 from tests.support.shard import TABLE, Shard
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from protocol.key_groups import NO_GROUPS
+from protocol.settings.key_groups import NO_GROUPS
 from router.shape import trial
 from router.shape.advisor import MERGE_TICKS, RECENT_TICKS, SPLIT_TICKS, Advisor
 from router.shape.load import Load, Machine

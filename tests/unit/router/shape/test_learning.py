@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule
+from protocol.settings.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule
 from router.shape import learning
 from router.shape.key_names import fixed_part
 from router.shape.learning import LEARNED_MAX, SMALL_BYTES, SUPPORT_MIN, learn_groups

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from protocol.key_groups import NO_GROUPS, Rule
+from protocol.settings.key_groups import NO_GROUPS, Rule
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.forecast import Forecast
 from router.shape.load import Load, Machine

@@ -11,7 +11,7 @@ from collections import deque
 
 import pytest
 
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shardctl.archive.catalog import Catalog
 from shardctl.archive.compaction import Compactor
 from shardctl.archive.follower import Follower

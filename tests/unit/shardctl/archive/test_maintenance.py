@@ -11,7 +11,7 @@ from collections import deque
 import pytest
 
 from bench.backup_week import PING, MemoryStore, Recorder
-from protocol.requests import encode
+from protocol.client.requests import encode
 from shardctl.archive import compaction, index
 from shardctl.archive.audit import AuditedStore, last_restorable
 from shardctl.archive.catalog import Catalog

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from protocol.key_groups import KeyGroups
+from protocol.settings.key_groups import KeyGroups
 from router.control.info.keys import crosskeys
 from router.worker.batching.prefixes import TRACKED_MAX, PrefixCounts
 from shardctl.diagnosis.group_advice import candidates, sampled_requests

@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from protocol.key_groups import NO_GROUPS
+from protocol.settings.key_groups import NO_GROUPS
 from router.shape.traffic import Kind, Request, Sample
 from shardctl.diagnosis.rules import recommend
 

@@ -3,7 +3,7 @@
 import pytest
 
 from persistence.aof.manifest import path_of
-from protocol.requests import encode
+from protocol.client.requests import encode
 from tests.unit.persistence.test_directory import save, write_rdb
 from tests.unit.shardctl.storage.test_replacing_data import run
 

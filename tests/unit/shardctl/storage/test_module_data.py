@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from persistence.rdb.definitions import SEARCH_FIELD, pack_search, search_fields
 from persistence.rdb.loader import RdbLoader
 from persistence.snapshot.snapshot import Snapshot
-from protocol.unsupported import COMPRESSION_MAX
+from protocol.introspection.unsupported import COMPRESSION_MAX
 from shardctl.main import main
 from shardctl.storage.validation import load_head
 from tests.support.datasets import ask

@@ -1,0 +1,1 @@
+"""Describes commands to clients and tools: their docs, keys, aliases and error counts."""

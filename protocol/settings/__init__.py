@@ -1,0 +1,1 @@
+"""Parses and interprets the settings that several kinds of process must agree on."""
