@@ -119,7 +119,6 @@ PLAIN = {
     "persistence": persistence.persistence,
     "under-save": under_save.under_save,
     "under-move": under_move.under_move,
-    "stalls": stalls.stalls,
     "fragmentation": full_memory.fragmentation,
     "resident": full_memory.resident,
     "eviction": full_memory.eviction,
@@ -313,6 +312,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         return {**result, "scaling": swept, "failed": result.get("failed", {}) | swept["failed"]}
     if chosen.scenario == "large":
         return result | large_sweep.sweep(variants, options, select_cases(chosen, LARGE_CASES))
+    if chosen.scenario == "stalls":
+        return result | stalls.stalls(variants, options)
     if chosen.scenario in CASES:
         survey = SURVEYS.get(chosen.scenario, types.rounds_of_all)
         return {**result, **survey(variants, options, select_cases(chosen, CASES[chosen.scenario]))}

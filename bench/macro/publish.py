@@ -6,7 +6,16 @@ import json
 from pathlib import Path
 from typing import Any
 
-from bench.macro import large_sweep, overview, precision, report, report_scaling, snapshots, sweep
+from bench.macro import (
+    large_sweep,
+    overview,
+    precision,
+    report,
+    report_scaling,
+    snapshots,
+    stalls,
+    sweep,
+)
 from bench.macro.report_overview import Overview
 
 RESULT = Path("bench/results/overview.json")
@@ -22,7 +31,13 @@ machine, the commit and the method.
 PLOT = Path("docs/scaling.svg")
 # The saved result is an overview run, plus a section for each of these scenarios (scenario -> its
 # key). Each section can be published separately, and records the commit that it was measured at.
-PARTS = {"scaling": "scaling", "commands": "sweep", "large": "large", "snapshots": "snapshots"}
+PARTS = {
+    "scaling": "scaling",
+    "commands": "sweep",
+    "large": "large",
+    "snapshots": "snapshots",
+    "stalls": "stalls",
+}
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
 HEADLINE = "<!-- headline:begin -->\n", "\n<!-- headline:end -->"
 
@@ -44,6 +59,8 @@ def pages(root: Path) -> dict[Path, str]:
             details += f"\n\n![Throughput by CPU count]({PLOT.name})"
         if "snapshots" in result:
             details += f"\n\n### Saving and restarting\n\n{snapshots.markdown(result['snapshots'])}"
+        if "stalls" in result:
+            details += f"\n\n### Stalls\n\n{stalls.markdown(result['stalls'])}"
         if "sweep" in result:
             details += f"\n\n### Slowest commands\n\n{sweep.slowest(result['sweep'])}"
         if "large" in result:

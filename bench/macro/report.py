@@ -126,7 +126,7 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "persistence": persistence.render,
     "under-save": under_save.render,
     "under-move": under_move.render,
-    "stalls": stalls.render,
+    "stalls": lambda result: stalls.markdown(result["stalls"]),
     "fragmentation": full_memory.render,
     "resident": full_memory.render,
     "eviction": full_memory.render,

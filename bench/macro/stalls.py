@@ -11,11 +11,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from bench.macro import machine
 from bench.macro.cases import encode
-from bench.macro.scenarios import Options, say
+from bench.macro.overview import label
+from bench.macro.scenarios import Options, say, session
 from bench.macro.servers import Server, ServerFailed, Variant
 from bench.macro.throughput import table
-from bench.macro.under_save import for_each
 
 KEYS: Final = 3_000_000
 ITEMS: Final = 500  # per request
@@ -109,7 +110,7 @@ def events(call: Client, keys: int) -> Iterator[str]:
     yield "FLUSHALL"
 
 
-def measure(server: Server, _: str, options: Options) -> dict[str, float]:
+def measure(server: Server, options: Options) -> dict[str, float]:
     """Return the longest wait during each event, in milliseconds."""
     longest = multiprocessing.Value("d", 0.0, lock=False)
     bystander = multiprocessing.Process(target=probe, args=(server.port, longest))
@@ -129,15 +130,30 @@ def measure(server: Server, _: str, options: Options) -> dict[str, float]:
 
 
 def stalls(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
-    measured = for_each(["stalls"], measure)(variants, options)
-    rows = {name.removeprefix("stalls, "): row for name, row in measured["rows"].items()}
-    return {**measured, "rows": rows}
+    """Return each server's waits under "stalls", and the servers that failed under "failed"."""
+    rows: dict[str, dict[str, float]] = {}
+    part = {"machine": machine.describe(), "keys": options.keys, "rows": rows}
+
+    def record(server: Server, name: str) -> None:
+        rows[label(name, server)] = measure(server, options)
+
+    with session() as opened:
+        for variant in variants:
+            say(variant.name)
+            if server := opened.start(variant):
+                opened.attempt(variant.name, record, server, variant.name)
+                opened.stop(variant.name)
+        return {"stalls": part, "failed": dict(opened.failed)}
 
 
-def render(result: dict[str, Any]) -> str:
-    rows: dict[str, dict[str, float]] = result["measured"]
+def markdown(part: dict[str, Any]) -> str:
+    facts = part["machine"]
+    rows: dict[str, dict[str, float]] = part["rows"]
     lines = [
         [event, *(f"{row[event]:,.0f}" if event in row else "-" for row in rows.values())]
         for event in max(rows.values(), key=len, default={})
     ]
-    return table([f"Longest wait with {result['options']['keys']:,} keys, ms", *rows], lines)
+    return (
+        f"The longest that another client's `GET` waited, with {part['keys']:,} keys; one run.\n"
+        f"{facts['cpu']}, {facts['cores']} cores, commit {facts['commit']}.\n\n"
+    ) + table(["Longest wait, ms", *rows], lines)

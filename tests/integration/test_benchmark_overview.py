@@ -121,6 +121,18 @@ def test_the_scaling_part_can_be_published_alone(result: dict[str, Any], tmp_pat
     assert "covers 8 and 32 CPUs, 256 clients, and 2 workloads" in page.read_text()
 
 
+def test_published_stalls_outlast_a_new_overview(result, tmp_path):
+    page = tmp_path / "docs/benchmarks.md"
+    page.parent.mkdir()
+    for path in (tmp_path / "README.md", page):
+        path.write_text(publish.BEGIN + publish.END)
+    rows = {"Redis": {"KEYS": 1905.2}, "shardis": {"KEYS": 20.0, "a script": 120.0}}
+    stalls = {"machine": result["machine"], "keys": 1000, "rows": rows}
+    for run in (result, result | {"scenario": "stalls", "stalls": stalls}, result):
+        publish.publish(run, tmp_path)
+    assert "| KEYS | 1,905 | 20 |\n| a script | - | 120 |" in page.read_text()
+
+
 @pytest.mark.skipif(oracles.find() is None, reason="needs redis-server")
 def test_pinned_servers_are_measured_with_their_shapes(monkeypatch) -> None:
     monkeypatch.setattr(scaling, "ADAPTATION_SECONDS", 0.01)
