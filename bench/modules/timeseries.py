@@ -76,6 +76,7 @@ def linked_workloads() -> Iterator[tuple[str, list[str]]]:
     yield "TS.GET LATEST", [f"TS.GET t{n} LATEST" for n in names] * 10
     yield "TS.RANGE LATEST", [f"TS.RANGE t{n} 5 + LATEST" for n in names] * 10
     yield "TS.MGET, 1 series", [f"TS.MGET FILTER id=s{n}" for n in names] * 5
+    yield "TS.MGET LATEST, 1 series", [f"TS.MGET LATEST FILTER id=t{n}" for n in names] * 5
     yield "TS.DELETERULE", [f"TS.DELETERULE s{n} t{n}" for n in names]
 
 

@@ -47,6 +47,7 @@ from sessions.host.clients import ClientControl, Readmit
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 from sessions.stats.disconnections import close_for_output
+from shards.modules.timeseries.query_commands import is_small_with_latest
 from shards.series_tables.links import needs_plan
 
 INTERPRETER_BYTES_MAX = 1 << 30
@@ -329,11 +330,11 @@ class Host(Barriers):
             self.run_alone(session, command, args)
 
     def _is_linked(self, command: Command, args: list[bytes]) -> bool:
-        return (
-            F.LINKED in command.flags
-            and self.dispatcher.gate is None
-            and needs_plan(self.native_table, command.id, args)
-        )
+        if self.dispatcher.gate is not None:
+            return False
+        if F.LINKED in command.flags:
+            return needs_plan(self.native_table, command.id, args)
+        return is_small_with_latest(command.name, args)
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command that needs the router or several shards, and return without waiting.

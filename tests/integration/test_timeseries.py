@@ -202,6 +202,32 @@ def test_pipelined_rule_changes_and_ranges_equal_those_of_one_shard(server_pool,
     assert results[0] == results[1]
 
 
+@pytest.mark.parametrize("resp", [2, 3])
+def test_pipelined_label_queries_with_latest_equal_those_of_one_shard(server_pool, resp):
+    lines = ["FLUSHALL", "ACL SETUSER few reset on nopass +@all ~raw* ~sum0 ~sum1"]
+    for n in range(6):
+        lines += [f"TS.CREATE {kind}{n} LABELS kind {kind} id {n}" for kind in ("raw", "sum")]
+        lines += [f"TS.CREATERULE raw{n} sum{n} AGGREGATION sum 10"]
+    queries = [
+        *(f"TS.MGET LATEST FILTER kind=sum id={n}" for n in range(7)),
+        "TS.MGET LATEST FILTER id!=1",
+        "TS.MRANGE x y LATEST FILTER id=1",
+        "TS.MREVRANGE - + LATEST WITHLABELS FILTER id=1",
+        "TS.MRANGE - + LATEST FILTER kind=sum GROUPBY kind REDUCE max",
+        "TS.MGET FILTER kind=sum",
+    ]
+    for time in (3, 7, 12):
+        lines += [*(f"TS.ADD raw{n} {time} {n + time}" for n in range(6)), *queries]
+    lines += ["AUTH few any", *queries, "AUTH default any", "ACL DELUSER few"]
+    results = []
+    for shards in (1, 2):
+        with server_pool.get(Configuration(shards=shards, workers=shards)).client() as client:
+            client.call("HELLO", resp)
+            results.append(client.pipeline([line.split() for line in lines]))
+    assert results[0] == results[1]
+    assert sum(reply.startswith(b"-NOPERM") for reply in results[1]) == 6
+
+
 def test_a_large_madd_in_the_open_bucket_is_applied(client):
     run(client, f"TS.ADD {SOURCE} 0 1; TS.CREATE {FAR}")
     run(client, f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION count 9000")

@@ -2,8 +2,8 @@
 
 Such an append may also write to the rule's destination key, which can be on another shard. It
 therefore needs a transaction. A batch lets many appends share the cost of one, along with the
-EXPIRE that often follows each. Reads of linked keys, such as TS.GET LATEST, and changes of rules
-form batches of their own.
+EXPIRE that often follows each. Reads of linked keys, such as TS.GET LATEST, queries by label with
+LATEST, and changes of rules form batches of their own.
 
 A rule's source and destination are called *linked* keys (shards/series_tables/links.pxd).
 """
@@ -19,8 +19,10 @@ from typing import Final
 
 from protocol.commands import Command, F
 from protocol.errors import OUT_OF_MEMORY
+from protocol.strategies import Exchange
+from router.worker.commands.multi_shard import run_rounds
 from router.worker.dispatch.appends import peek_appends, skip_appends
-from router.worker.transactions.merge import is_error
+from router.worker.transactions.merge import is_error, items
 from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.series_rules import (
@@ -34,6 +36,7 @@ from router.worker.transactions.shard_client import ShardAbsent
 from sessions.core.session import Session
 from sessions.host.barriers import Rejected
 from sessions.host.clients import Readmit
+from shards.modules.timeseries.query_commands import is_small_with_latest, with_latest
 from shards.series_tables.links import appends, moving_keys, needs_plan
 
 CALLS_MAX: Final = 512
@@ -47,12 +50,15 @@ NAME_BYTES: Final = 64
 RANGE_BYTES_MAX: Final = 2 << 20
 """For the replies to one batch of ranges, which it holds all at once, going by recent ones."""
 RANGES_MAX: Final = 256
-APPEND, READ, RANGE = "append", "read", "range"
+APPEND, READ, RANGE, QUERY = "append", "read", "range", "query"
 KINDS: Final = {
     "TS.GET": READ,
     "TS.INFO": READ,
     "TS.RANGE": RANGE,
     "TS.REVRANGE": RANGE,
+    "TS.MGET": QUERY,
+    "TS.MRANGE": QUERY,
+    "TS.MREVRANGE": QUERY,
     "TS.CREATERULE": "create",
     "TS.DELETERULE": "delete",
 }
@@ -116,13 +122,15 @@ class LinkedAppends:
         kind = KINDS.get(command.name)
         if kind is None:
             return APPEND if appends(table, command.id) else None
+        if kind == QUERY:
+            return kind if is_small_with_latest(command.name, args) else None
         if F.WRITE in command.flags and (coordinator.replicated or coordinator.orders_events):
             return None
         # This leaves out ranges without LATEST, and marks the keys of a rule as linked.
         return kind if kind == READ or needs_plan(table, command.id, args) else None
 
     def _calls_max(self, command: Command) -> int:
-        if KINDS.get(command.name) != RANGE:
+        if KINDS.get(command.name) not in (RANGE, QUERY):
             return CALLS_MAX
         return min(max(RANGE_BYTES_MAX // self._range_bytes, 1), RANGES_MAX)
 
@@ -199,7 +207,11 @@ class LinkedAppends:
         shards, needs = Shards(self._services, session), Needs()
         command = calls[0][0]
         if F.WRITE not in command.flags:
-            return await self._read(shards, calls)
+            kind = KINDS[command.name]
+            replies = await (_query if kind == QUERY else self._read)(shards, calls)
+            if kind != READ:
+                self._range_bytes = max(self._range_bytes // 4, *map(len, replies))
+            return replies
         if F.DENYOOM in command.flags and shards.dispatcher.is_full:
             raise Rejected(OUT_OF_MEMORY)
         if command.name in KINDS:
@@ -238,8 +250,6 @@ class LinkedAppends:
         needs = Needs({name: False for key, names in peers.items() for name in (key, *names)})
         replies = await shards.transact(needs, partial(run_reads, shards, calls, peers))
         self._remember(peers)
-        if KINDS[calls[0][0].name] == RANGE:
-            self._range_bytes = max(self._range_bytes // 4, *map(len, replies))
         return replies
 
     def _remember(self, destinations: dict[bytes, list[bytes]]) -> None:
@@ -249,6 +259,18 @@ class LinkedAppends:
                 self._hint_bytes += len(key) + sum(map(len, names)) + NAME_BYTES * (2 + len(names))
         if self._hint_bytes > HINT_BYTES_MAX:
             self._destinations, self._hint_bytes = {}, 0
+
+
+async def _query(shards: Shards, calls: list[Call]) -> list[bytes]:
+    queries = [(command.name.lower().encode(), args[1:]) for command, args in calls]
+    needs = Needs()
+    needs.add_server(exclusive=False)
+
+    def exchange() -> Exchange:
+        return b"*%d\r\n%b" % (len(queries), (yield from with_latest(queries)))
+
+    reply = await shards.transact(needs, lambda: run_rounds(shards, exchange()))
+    return [reply] * len(calls) if is_error(reply) else items(reply)
 
 
 async def _change_rules(shards: Shards, calls: list[Call]) -> list[bytes]:

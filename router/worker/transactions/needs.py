@@ -61,7 +61,7 @@ class Needs:
         self.mode = KEYS_ONLY  # the shard-wide lock; in other modes, all shards take part
         self.shards: set[int] = set()  # shards that take part even without a key
         self.announced: set[bytes] = set()  # time series keys; see announcements.py
-        # The compaction destinations found for announced keys; see links.py.
+        # The compaction destinations found for announced keys; see series_rules.py.
         self.destinations: dict[bytes, list[bytes]] = {}
 
     def add(self, command: Command, keys: Sequence[bytes]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import marshal
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +27,9 @@ from shards.series_tables.label_weights import reads_much, selects_many
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
+
+Query = tuple[bytes, list[bytes]]
+"""A command's name in lower case, and its arguments."""
 
 INTERNAL: Final[dict[str, Any]] = {"flags": F.READONLY | F.INTERNAL, "place": Place.FANOUT}
 NO_ACCESS: Final = (
@@ -126,25 +130,35 @@ def _wants_latest(args: list[bytes]) -> bool:
     return b"LATEST" in map(bytes.upper, args)
 
 
-def _with_latest(name: bytes, args: list[bytes], resp: int) -> Exchange:
-    """Run a query such as TS.MRANGE with LATEST on all shards, and return its reply.
+def is_small_with_latest(name: str, args: list[bytes]) -> bool:
+    """Whether a command is a query by labels that may share `with_latest` with others."""
+    return name in LONG_IF and _wants_latest(args) and not LONG_IF[name](args)
+
+
+def with_latest(queries: list[Query]) -> Exchange:
+    """Run queries such as TS.MRANGE with LATEST on all shards. Return their replies, joined.
 
     This generator yields each request for the shards, and receives their replies.
     """
     # LATEST needs each compacted series' unfinished bucket. That is stored in a rule of its source
     # series, which may be on another shard. So first find the sources and fetch their rules.
-    replies = yield [b"SHARDIS.TS.SOURCES", name, *args[1:]], False
+    packed = marshal.dumps(queries)
+    replies = yield [b"SHARDIS.TS.SOURCES", packed], False
     links: dict[bytes, bytes] = {}
     if sources := set(chain.from_iterable(map(_load, replies))):
         for reply in (yield [b"SHARDIS.TS.PEERS", *sources], False):
             links.update(_load(reply))
-    replies = yield [b"SHARDIS.TS.LATEST", marshal.dumps(links), name, *args[1:]], False
-    return _merge(name, args, replies)
+    replies = yield [b"SHARDIS.TS.LATEST", marshal.dumps(links), packed], False
+    merged = []
+    for query, *parts in zip(queries, *map(_load, replies), strict=True):
+        errors = [part for part in parts if isinstance(part, bytes)]
+        merged.append(b"-%b\r\n" % errors[0] if errors else merge_parts(query[0], query[1], parts))
+    return b"".join(merged)
 
 
 def _everywhere(name: str) -> FanOut:
     lower = name.lower().encode()
-    rounds = Rounds(_wants_latest, partial(_with_latest, lower))
+    rounds = Rounds(_wants_latest, lambda args, resp: with_latest([(lower, args[1:])]))
     long = LongRead(LONG_IF[name], partial(merge_streams, lower)) if name in LONG_IF else None
     return FanOut(
         partial(_merge, lower), Request.DEFAULT, f"SHARDIS.{name}", rounds=rounds, long=long
@@ -181,14 +195,17 @@ mrange, mrange_part = _declare("TS.MRANGE", -4, "TS.RANGE for each series. O(sam
 mrevrange, mrevrange_part = _declare("TS.MREVRANGE", -4, "TS.REVRANGE for each. O(samples)")
 
 
-@command("SHARDIS.TS.SOURCES", arity=-3, **INTERNAL)
+@command("SHARDIS.TS.SOURCES", arity=2, **INTERNAL)
 def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with the compaction source of each selected series that has one. O(matches)
 
-    `args[1:]` is the command that selects the series, such as TS.MRANGE. The reply is a set of key
-    names, serialized with `marshal`.
+    `args[1]` is a list of queries, and the reply a set of key names, both serialized with
+    `marshal`.
     """
-    keys = _select(ctx, args[1], selection.parse_request(args[1], args[2:]))
+    keys: set[bytes] = set()
+    for name, words in marshal.loads(args[1]):
+        with suppress(CommandError):  # SHARDIS.TS.LATEST reports it
+            keys.update(_select(ctx, name, selection.parse_request(name, words)))
     found = {peers.parsed(peers.local_links(ctx, key)).source for key in keys}
     reply.bulk(marshal.dumps(found - {None}))
 
@@ -204,13 +221,18 @@ def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(marshal.dumps({key: links for key, links in found if links != peers.NO_SERIES}))
 
 
-@command("SHARDIS.TS.LATEST", arity=-4, **INTERNAL)
+@command("SHARDIS.TS.LATEST", arity=3, **INTERNAL)
 def latest(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with this shard's results for a query such as TS.MRANGE with LATEST.
+    """Reply with this shard's results, or an error text, for each query with LATEST in `args[2]`.
 
-    `args[2:]` is the query. LATEST needs the compaction rules of source series that may be on other
-    shards, so `args[1]` supplies them: it is the merged replies to SHARDIS.TS.PEERS.
+    LATEST needs the compaction rules of source series that may be on other shards, so `args[1]`
+    supplies them: it is the merged replies to SHARDIS.TS.PEERS.
     """
     links = marshal.loads(args[1])
-    part = _query(ctx, args[2], args[3:], reply.resp, links)
-    reply.bulk(marshal.dumps(part))
+    parts: list[Part | bytes] = []
+    for name, words in marshal.loads(args[2]):
+        try:
+            parts.append(_query(ctx, name, words, reply.resp, links))
+        except CommandError as failure:
+            parts.append(failure.message)
+    reply.bulk(marshal.dumps(parts))
