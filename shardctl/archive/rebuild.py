@@ -42,6 +42,7 @@ class Point(NamedTuple):
     description: str
     warnings: list[str]
     database: int | None = None  # set if the point is just before a flush of only this database
+    flush_offset: int = 0  # the replication offset just after that flush
 
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
@@ -82,7 +83,7 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
         return Point(f"as of {format_time(mark.second)}", warnings)
     os.truncate(incr, flush.size)
     when = format_time(archive.first_mark_from(flush.offset, mark).time_ms // 1000)
-    return Point(f"just before the {flush} at about {when}", warnings, flush.database)
+    return Point(f"just before the {flush} at about {when}", warnings, flush.database, flush.offset)
 
 
 def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list[str]) -> Snapshot:

@@ -169,7 +169,10 @@ def _load(
     with failing_as("Undo"), scratch_directory() as scratch:
         if flush is not None:
             archive = Archive(open_store(source))
-            return Dataset(archive, scratch, mark_after(archive, flush), before_flush)
+            dataset = Dataset(archive, scratch, mark := mark_after(archive, flush), before_flush)
+            if dataset.point.flush_offset != mark.offset:
+                refuse(f"Undo failed: the backup has no flush {flush!r}. See undo --list")
+            return dataset
         origin = _catch_up(source, now, second, wait) if is_archive(source) else source
         return Dataset(origin, scratch, second, before_flush)
 
@@ -212,6 +215,8 @@ def _restore(
     operation, result = Operation(pairs, reserved, policy), Result()
     request = ascii((dataset.point.description, targets, policy))
     with Client(target, exact=True) as client:
+        if (resumed := _resume_merge(client, request, policy, yes=yes)) is not None:
+            return resumed
         if _finish_interrupted(client, request):
             return result
         client.call("SELECT", "0")
@@ -224,6 +229,7 @@ def _restore(
                 overwrite=policy.mode == "overwrite",
             )
         )
+        operation.new_indexes = {words[1] for _, words in definitions if words[0] == "FT.CREATE"}
         operation.plan(client)
     plan = [f"The backup has {dataset.summary()}", *(f"  {label}" for label, _ in definitions)]
     plan += operation.describe(after_flush=before_flush)
@@ -243,6 +249,31 @@ def _restore(
     except (OSError, ServerError, KeyboardInterrupt):
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
         raise
+    return result
+
+
+def _resume_merge(client: Client, request: str, policy: Policy, *, yes: bool) -> Result | None:
+    """Merge the keys that an interrupted run of `request` left staged, or else return None."""
+    from shardctl.undo import staging
+    from shardctl.undo.operation import Result
+    from shardctl.undo.writer import Writer
+
+    def begun() -> dict[int, dict[str, str]]:
+        return {at: x for at, x in staging.leftovers(client).items() if x.get("begun") == request}
+
+    if not begun():
+        return None
+    if not yes:
+        click.confirm(f"Finish the interrupted merge on {client.target}?", abort=True, err=True)
+    area, writer, result = staging.Staging(client, [], policy), Writer(client), Result()
+    for count, commit in area.resume(markers := begun()):
+        result.restored += count
+        result.count(commit)
+        writer.await_replicas()
+    area.release()
+    result.rejected = sum(int(marker["left"]) for marker in markers.values())
+    if result.rejected:
+        click.echo(f"The interrupted run had left out {result.rejected:,} values.", err=True)
     return result
 
 
@@ -287,7 +318,7 @@ def _report(result: Result, as_json: bool) -> None:
         problems.append(f"Undo is incomplete: {result.rejected:,} rejected, listed above.")
     if result.conflicts:
         problems += (
-            f"Undo is incomplete: {len(result.conflicts):,} keys lack all or part of their value:",
+            f"Undo is incomplete: {len(result.conflicts):,} keys may lack the backup's data:",
             *name_keys(result.conflicts),
             "To get these values, use --match with --rename-conflicts or --into-db.",
         )

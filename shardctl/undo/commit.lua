@@ -9,6 +9,7 @@
 local job, prefix, call = cjson.decode(ARGV[1]), ARGV[2], redis.call
 local is_batch = #ARGV > 2
 local CHUNK = 500
+local OVERLAP_STARTS_MAX, OVERLAP_ENTRIES, SEARCHED_MAX = 4, 8, 1000000
 local merged, copied, unmerged, renamed, dropped, raised = 0, 0, 0, 0, {}, {}
 local excerpts = {}
 local selected
@@ -53,7 +54,29 @@ end
 -- It returns false if it is impossible, and 'partly' if a value of the backup is lost.
 local merges = {}
 
+-- Returns whether the current list has the backup's first or last entries in a row, as after an
+-- earlier merge. The row may be cut short by the end of the list, where consumers remove entries.
+local function overlaps(key, old, new)
+  for _, step in ipairs({1, -1}) do
+    local edge = step == 1 and 0 or -1
+    local entry = on(old, 'LINDEX', key, edge)
+    local starts = on(new, 'LPOS', key, entry, 'COUNT', OVERLAP_STARTS_MAX, 'MAXLEN', SEARCHED_MAX)
+    for _, start in ipairs(starts) do
+      local is_same = true
+      for at = step, step * OVERLAP_ENTRIES, step do
+        local was = on(old, 'LINDEX', key, edge + at)
+        local is = start + at >= 0 and on(new, 'LINDEX', key, start + at)
+        is_same = not was or not is or was == is
+        if not was or was ~= is then break end
+      end
+      if is_same then return true end
+    end
+  end
+  return false
+end
+
 function merges.list(key, from, to, old)
+  if overlaps(key, old, from == old and to or from) then return false end
   local items = on(from, 'LRANGE', key, 0, -1)
   if from == old then
     for at = 1, math.floor(#items / 2) do
@@ -252,5 +275,7 @@ end
 if not is_batch then
   local left = job.left + #dropped
   on(first, 'HSET', job.marker, 'owner', job.token, 'done', job.request, 'left', left)
+elseif #dropped > 0 then
+  on(first, 'HSET', job.marker, 'left', (on(first, 'HGET', job.marker, 'left') or 0) + #dropped)
 end
 return {merged, copied, unmerged, renamed, dropped, raised, excerpts}

@@ -14,7 +14,7 @@ from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
 from shardctl.undo import staging
-from shardctl.undo.memory import MARGIN, read_room
+from shardctl.undo.memory import MARGIN, index_bytes, read_room
 from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
 from shardctl.undo.renumbering import Renumbering
 from shardctl.undo.values import Values
@@ -35,6 +35,18 @@ class Result:
     renamed: int = 0
     # The (database, key) of each key whose backup value was not restored, or only in part.
     conflicts: list[tuple[int, str]] = field(default_factory=list)
+
+    def count(self, commit: staging.Committed) -> None:
+        self.restored -= commit.merged + commit.unmerged
+        self.kept += commit.unmerged - commit.set_aside
+        self.merged += commit.merged
+        self.renamed += commit.set_aside + commit.copied
+        self.conflicts += ((database, key) for database, key in commit.dropped)
+        for key, current, larger in commit.raised:
+            click.echo(printable(f"Raised {key!r} from {current} to {larger}."), err=True)
+        for key in commit.excerpts:
+            note = f"{key!r} has only the fields that differ: the value was too large to copy."
+            click.echo(printable(note), err=True)
 
     def reject(self, label: str, error: ServerError) -> None:
         self.rejected += 1
@@ -65,6 +77,7 @@ class Operation:
         self._pairs: list[tuple[int, Transfer]] = []  # (staging database, transfer)
         self._why_unstaged = ""
         self._memory = ""
+        self.new_indexes: set[str] = set()  # the search indexes that the undo creates
 
     @property
     def conflicts(self) -> list[tuple[int, str]]:
@@ -92,6 +105,8 @@ class Operation:
             if policy.mode == "merge":
                 raise UndoError(f"--merge needs {len(wanted)} unused databases on the server")
         size, room = sum(sum(map(one.memory, one.keys)) for one in wanted), read_room(client)
+        for one in self.transfers:
+            size += index_bytes(client, one, self.new_indexes, room.free_bytes - size)
         if not room.fits(size):
             if not room.fits(size - sum(one.replaced_bytes for one in wanted)):
                 raise UndoError(
@@ -109,7 +124,7 @@ class Operation:
             into = "" if one.target == one.values.database else f" to database {one.target}"
             yield (
                 f"  database {one.values.database}: {len(one.keys):,} keys to write{into}, "
-                f"{one.equal:,} unchanged"
+                f"{len(one.equal):,} unchanged"
             )
         yield self._memory
         if self._why_unstaged or not staging.fits_one_commit(self.transfers, policy):
@@ -144,11 +159,12 @@ class Operation:
                         yield counter
 
     def run(self, client: Client, request: str, result: Result) -> None:
+        self.new_indexes = set()  # they exist by now
         if self._policy.counters:  # from here on, the application's new IDs cannot collide
             self.plan(client, advance_counters=True)
         for one in self.transfers:
             result.restored += len(one.keys) - sum(map(one.renamed.__contains__, one.keys))
-            result.kept += one.equal + len(one.kept)
+            result.kept += len(one.equal) + len(one.kept)
             result.expired += one.expired
             result.renamed += len(one.renamed)
             result.conflicts += ((one.target, text_of(key)) for key in one.kept)
@@ -178,16 +194,7 @@ class Operation:
                 _reject(result, one, name, error)
         writer.check_memory(0)
         for commit in area.commit(request, len(result.conflicts) + result.rejected):
-            result.restored -= commit.merged + commit.unmerged
-            result.kept += commit.unmerged - commit.set_aside
-            result.merged += commit.merged
-            result.renamed += commit.set_aside + commit.copied
-            result.conflicts += ((database, key) for database, key in commit.dropped)
-            for key, current, larger in commit.raised:
-                click.echo(printable(f"Raised {key!r} from {current} to {larger}."), err=True)
-            for key in commit.excerpts:
-                note = f"{key!r} has only the fields that differ: the value was too large to copy."
-                click.echo(printable(note), err=True)
+            result.count(commit)
             writer.await_replicas()
         for _ in area.invalidate_caches():
             writer.await_replicas()

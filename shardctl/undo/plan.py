@@ -14,7 +14,7 @@ from protocol.glob import match
 from protocol.settings.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, checked
 from shardctl.undo.renumbering import COUNT, Renumbering, counter_value
-from shardctl.undo.values import SPLIT_BYTES, Command, Values
+from shardctl.undo.values import SERIES, SPLIT_BYTES, Command, Values
 
 BATCH_KEYS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 2 << 20
@@ -52,7 +52,7 @@ class Transfer:
     counters: list[bytes] = field(default_factory=list)  # conflicts where both values are integers
     renamed: dict[bytes, bytes] = field(default_factory=dict)
     kept: list[bytes] = field(default_factory=list)  # the conflicts that are not written
-    equal: int = 0
+    equal: list[bytes] = field(default_factory=list)
     expired: int = 0
     existing: int = 0  # the number of keys in the target database
     replaced_bytes: int = 0
@@ -137,7 +137,7 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
     skipped = set()
     for key, size, is_equal in _existing(client, transfer, candidates, policy):
         if is_equal:
-            transfer.equal += 1
+            transfer.equal.append(key)
             skipped.add(key)
         else:
             transfer.conflicts.append(key)
@@ -206,6 +206,9 @@ def _existing(
             names = [transfer.name(key) for key, _ in group]
             payloads = _ask(client, [[b"DUMP", name] for name in names])
             deadlines = _ask(client, [[b"PEXPIRETIME", name] for name in names])
+            series = [key for key, _ in group if values.type(key) == SERIES]
+            replies = client.call_all([[b"TS.INFO", transfer.name(key)] for key in series])
+            infos = dict(zip(series, replies, strict=True))
             for (key, size), payload, deadline in zip(group, payloads, deadlines, strict=True):
                 if payload is not None:
                     is_equal = (
@@ -214,7 +217,8 @@ def _existing(
                             policy.mode != "overwrite"
                             or max(deadline, 0) == values.deadline_ms(key)
                         )
-                        and values.equals(key, bytes_of(payload))
+                        and values.equals(key, bytes_of(payload), ttls=policy.mode == "overwrite")
+                        and (key not in infos or values.has_rules(key, infos[key]))
                     )
                     yield key, size, is_equal
 

@@ -10,8 +10,10 @@ records what the undo is doing there:
     owner   the undo's client name. Once that client disconnects, another undo may clear the keys.
     token   a copy of `owner`. Deleting this field makes a commit that is still in flight fail.
     keys:N  until the commit: digests of the staged key names, in chunks numbered from 0
+    begun   during a merge in batches: identifies the undo request, so that a rerun continues it
+    target  with `begun`: the database that the keys go to
     done    after the commit: identifies the undo request that was committed
-    left    after the commit: how many keys of the backup were not restored
+    left    with `begun` or `done`: how many keys of the backup were not restored
 """
 
 from __future__ import annotations
@@ -21,14 +23,15 @@ import itertools
 import json
 import uuid
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
 from protocol.settings.words import bytes_of
-from shardctl.common.client import Client, ServerError
+from shardctl.common.client import Client, ServerError, checked
 from shardctl.common.status import parse_clients, parse_info, take_keyspace
-from shardctl.undo.plan import Policy, Transfer, UndoError, batched, scan
+from shardctl.undo.plan import WRITE_ORDER, Policy, Transfer, UndoError, batched, scan
 from shardctl.undo.values import Values
 
 MARKER: Final = "shardctl:undo:staging"
@@ -53,6 +56,15 @@ MERGED_BYTES_MAX: Final = 64 << 20
 CONFLICT_COST_IN_MOVES: Final = {"keep": 10, "overwrite": 10, "merge": 100}
 BATCH_KEYS: Final = {"keep": 1000, "overwrite": 1000, "merge": 100}
 SCRIPT: Final = resources.files(__package__).joinpath("commit.lua").read_text()
+BEGIN_SCRIPT: Final = """
+for at = 3, #ARGV, 2 do
+  redis.call('SELECT', ARGV[at])
+  if redis.call('EXISTS', KEYS[1]) == 1 then
+    local left = at == 3 and ARGV[2] or 0
+    redis.call('HSET', KEYS[1], 'begun', ARGV[1], 'target', ARGV[at + 1], 'left', left)
+  end
+end
+"""
 TOUCH_SCRIPT: Final = """
 local words = {}
 for at, key in ipairs(KEYS) do words[2 * at - 1], words[2 * at] = key, '' end
@@ -94,7 +106,8 @@ def spare_databases(client: Client, reserved: Iterable[int]) -> list[int]:
 
 def _marker(client: Client, database: int) -> dict[str, str]:
     client.call("SELECT", str(database))
-    fields = ((name, client.call("HGET", MARKER, name)) for name in ("owner", "done", "left"))
+    names = "owner", "begun", "target", "done", "left"
+    fields = ((name, client.call("HGET", MARKER, name)) for name in names)
     return {name: value for name, value in fields if value is not None}
 
 
@@ -247,13 +260,14 @@ class Staging:
         `request` identifies this undo, and `left` is the number of keys that it has skipped so far.
         Both are saved on the server, so that a rerun can tell that the commit has happened.
         """
+        pairs = [(database, one.target) for database, one in self._pairs]
         # If batches are needed, sets, sorted sets, streams and lists go last, because they may be
         # queues that refer to other keys. The second pass tries to move those in one atomic step.
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]
             self._is_committing = True
             try:
-                reply = self._run(self._pairs, [], request=request, left=left, sizes=sizes)
+                reply = self._run(pairs, [], request=request, left=left, sizes=sizes)
             except ServerError as error:
                 if IN_USE in str(error):
                     self._is_committing = False
@@ -267,12 +281,36 @@ class Staging:
                 yield Committed(*reply)
                 return
             self._is_committing, self.is_gradual = False, True
+            if self._policy.mode == "merge":  # starting again would merge some keys twice
+                numbers = map(str, itertools.chain([left], *pairs))
+                self._client.call("EVAL", BEGIN_SCRIPT, "1", MARKER, request, *numbers)
             for database, one in self._pairs:
                 keys = (key for key in one.keys if (one.rank(key) > 0) == is_queue)
                 for names in batched(map(one.name, keys), BATCH_KEYS[self._policy.mode]):
-                    batch = Committed(*self._run([(database, one)], names))
+                    batch = Committed(*self._run([(database, one.target)], names))
                     left += len(batch.dropped)
                     yield batch
+
+    def resume(self, markers: dict[int, dict[str, str]]) -> Iterator[tuple[int, Committed]]:
+        """Take over a merge that stopped between batches, in place of `claim` and `commit`.
+
+        `markers` comes from `leftovers`. Yield each batch's number of keys and its result.
+        """
+        client, waiting = self._client, defaultdict(list)
+        client.call("CLIENT", "SETNAME", self._token)
+        for database in markers:
+            staged = self._staged[database] = read_fingerprints(client, database)
+            client.call("HSET", MARKER, "owner", self._token, "token", self._token)
+            self._claimed.append(database)
+            for names in batched({x for page in scan(client) for x in page}):
+                kinds = checked(client.call_all([[b"TYPE", name] for name in names]))
+                for name, kind in zip(names, kinds, strict=True):
+                    if fingerprint(name) in staged:
+                        waiting[WRITE_ORDER.get(bytes_of(kind), 0), database].append(name)
+        for (_, database), keys in sorted(waiting.items()):
+            pair = database, int(markers[database]["target"])
+            for names in batched(keys, BATCH_KEYS["merge"]):
+                yield len(names), Committed(*self._run([pair], names))
 
     def _checked_size(self, database: int) -> int:
         """Return the key count of a database in which restored keys are being staged.
@@ -311,7 +349,7 @@ class Staging:
     def abandon(self) -> None:
         """Delete this undo's temporary keys after a failure, using a new connection.
 
-        If the commit turns out to have succeeded, keep the record of that for the next run to find.
+        If the commit has succeeded or a merge has begun, leave everything for the next run to find.
         """
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:
@@ -319,16 +357,16 @@ class Staging:
                 # application's keys into this database, and those must not be deleted.
                 owner = _marker(client, database).get("owner")
                 if owner == self._token or (owner is None and not self._is_committing):
-                    if "done" in revoke(client, database):
+                    if revoke(client, database).keys() & {"begun", "done"}:
                         return
                     clear(client, database, self._staged[database])
 
-    def _run(self, pairs: list[tuple[int, Transfer]], names: list[bytes], **extra: object) -> Any:
+    def _run(self, pairs: list[tuple[int, int]], names: list[bytes], **extra: object) -> Any:
         job = {
             "marker": MARKER,
             "token": self._token,
             "mode": self._policy.mode,
-            "pairs": [{"staging": one, "target": transfer.target} for one, transfer in pairs],
+            "pairs": [{"staging": one, "target": target} for one, target in pairs],
             "moves": COMMIT_MOVES_MAX,
             "conflict_cost": CONFLICT_COST_IN_MOVES[self._policy.mode],
             "swap_above": SWAP_ABOVE_KEYS,

@@ -9,14 +9,19 @@ from persistence.aof.value_commands import value_commands
 from persistence.rdb.dump import dump, is_intact, restore
 from protocol.client.reply_reader import ReplyReader
 from protocol.reply import Reply
+from protocol.settings.words import text_of
 from shards.inspect.digest_parts import EMPTY
 from shards.inspect.value_digest import mix_value
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from shards.modules.timeseries.model import AGGREGATORS, Links
+from shards.modules.timeseries.view import SeriesView
+from shards.views.hash import HashView
 from shards.views.stream import HIGHEST, LOWEST, StreamView, strict_id
 
 Command = Sequence[bytes]
 
+SERIES: Final = b"TSDB-TYPE"
 PIECE_BYTES: Final = 512 << 10
 STREAM_PIECE_ENTRIES: Final = 64
 SPLIT_BYTES: Final = 1 << 20
@@ -50,10 +55,11 @@ class Values:
         """Return a key's expiry in Unix ms, or 0 if it has none."""
         return max(self.keyspace.expire_ms(self.database, key) or 0, 0)
 
-    def equals(self, key: bytes, payload: bytes) -> bool:
+    def equals(self, key: bytes, payload: bytes, *, ttls: bool) -> bool:
         """Return whether the DUMP `payload` holds the same value as the backup's `key`. O(size)
 
-        Differences in encoding, or in the order of an unordered type's elements, are ignored.
+        Differences in encoding, or in the order of an unordered type's elements, are ignored. So
+        are compaction rules, which DUMP omits, and the TTLs of hash fields unless `ttls` is set.
         """
         if payload == dump(self.context, key):
             return True
@@ -61,9 +67,30 @@ class Values:
         if other is None:
             return False
         other.put()
-        digest = mix_value(self._scratch, key, EMPTY)
+        theirs, ours = SeriesView.find(self._scratch, key), SeriesView.find(self.context, key)
+        if theirs is not None and ours is not None:
+            theirs.links = ours.links
+        state = _state(self._scratch, key, ttls)
         self._scratch.keyspace.delete(0, key)
-        return digest == mix_value(self.context, key, EMPTY)
+        return state == _state(self.context, key, ttls)
+
+    def has_rules(self, key: bytes, info: object) -> bool:
+        """Return whether the backup's series `key` has the source and rules in a TS.INFO reply."""
+        if not isinstance(info, list):
+            return False
+        fields: dict[str, object] = dict(zip(info[::2], info[1::2], strict=True))
+        source, rules = self._links(key)
+        if source is not None and key not in self._links(source).destinations:
+            source = None  # a link counts only while both series name each other
+        return fields["sourceKey"] == (source and text_of(source)) and fields["rules"] == [
+            [text_of(x.destination), x.duration, text_of(AGGREGATORS[x.kind]).upper(), x.alignment]
+            for x in rules
+            if self._links(x.destination).source == key
+        ]
+
+    def _links(self, key: bytes) -> Links:
+        series = SeriesView.find(self.context, key)
+        return Links() if series is None else Links.unpack(series.links)
 
     def restore_command(self, key: bytes, name: bytes) -> list[bytes]:
         payload = dump(self.context, key) or b""
@@ -117,6 +144,22 @@ class Values:
             for pending, consumer, time_ms, deliveries in view.pending_range(group):
                 claim = b"XCLAIM", name, group, consumer, b"0", b"%d-%d" % pending, b"FORCE"
                 yield *claim, b"JUSTID", b"TIME", b"%d" % time_ms, b"RETRYCOUNT", b"%d" % deliveries
+
+
+def _state(context: Context, key: bytes, ttls: bool) -> list[object]:
+    """Return a value's digest, followed by the state that the digest leaves out.
+
+    Idle times and delivery counts are not included, because replication does not preserve them.
+    """
+    state: list[object] = [mix_value(context, key, EMPTY)]
+    kind = context.type(key)
+    if kind == b"hash" and ttls and (fields := HashView.open(context, key)).has_deadlines:
+        state += sorted((name, at) for name, _ in fields.items() if (at := fields.deadline(name)))
+    elif kind == b"stream" and (stream := StreamView.open(context, key)) is not None:
+        state.append(stream.last_id)
+        for group, _, _, last_id, *_ in stream.groups():
+            state.append((group, last_id, [one[:2] for one in stream.pending_range(group)]))
+    return state
 
 
 def _split(verb: bytes, name: bytes, items: list[bytes]) -> Iterator[Command]:

@@ -521,3 +521,84 @@ def test_a_cluster_node_gets_its_keys_in_place(node, tmp_path_factory):
     assert "--merge needs" in scene.undo("--merge", code=1)
     assert "Restored 2 keys, kept 0, renamed 1," in scene.undo("--rename-conflicts", "old:")
     assert scene.client.lrange("old:queue", 0, -1) == ["a"]
+
+
+@pytest.mark.parametrize("is_killed", [True, False])
+def test_a_merge_that_stopped_between_batches_is_continued(scene, monkeypatch, is_killed):
+    def interrupt(_):
+        if scene.client.llen("q:a") + scene.client.llen("q:b") == 3:
+            raise ConnectionError
+
+    jobs = "SET q:id 2; HSET q:1 is {0}; HSET q:2 is {0}; RPUSH q:a 1; RPUSH q:b 2"
+    scene.flush_after(jobs.format("old") + "; SELECT 2; RPUSH other a")
+    scene.send(jobs.format("new"))
+    monkeypatch.setattr(staging, "COMMIT_MOVES_MAX", 0)
+    monkeypatch.setitem(staging.BATCH_KEYS, "merge", 1)
+    options = "--merge", "--renumber", "q:id"
+    with monkeypatch.context() as patch:
+        patch.setattr(writer.Writer, "await_replicas", interrupt)
+        if is_killed:
+            patch.setattr(staging.Staging, "abandon", lambda _: None)
+        assert "Repeat it" in scene.undo(*options, code=3)
+    until(lambda: "shardctl-undo" not in str(scene.client.client_list()))
+    scene.undo(*options, answer="n\n", code=1)
+    assert "db2" not in scene.databases()
+    scene.undo(*options)
+    assert [scene.client.lrange(key, 0, -1) for key in ("q:a", "q:b")] == [[*"31"], [*"42"]]
+    assert scene.databases() == {"db0": 7, "db2": 1}
+
+
+@pytest.mark.parametrize("since", ["PING", "LPOP queue", "LPUSH queue e; RPOP queue 3"])
+def test_a_list_is_not_merged_twice(scene, since):
+    scene.flush_after("RPUSH queue a b c")
+    scene.send("RPUSH queue a d")
+    scene.undo("--merge")
+    assert scene.client.lrange("queue", 0, -1) == [*"abcad"]
+    scene.send(since)
+    digest = scene.digest()
+    assert "'queue'" in scene.undo("--merge", code=1).partition("incomplete")[2]
+    assert scene.digest() == digest
+
+
+@pytest.mark.parametrize(
+    ("mistake", "query"),
+    [
+        ("XGROUP DESTROY x g", "XINFO GROUPS x"),
+        ("XGROUP SETID x g 0", "XINFO GROUPS x"),
+        ("XACK x g 1-1", "XPENDING x g"),
+        ("HEXPIRE h 900 FIELDS 1 a", "HPEXPIRETIME h FIELDS 1 a"),
+        ("TS.DELETERULE t sums", "TS.GET sums LATEST"),
+    ],
+)
+def test_a_key_is_unchanged_only_if_all_of_its_state_is(scene, mistake, query):
+    scene.flush_after(
+        "XADD x 1-1 f v; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >"
+        f"; HSET h a 1; HPEXPIREAT h {LATER_MS} FIELDS 1 a"
+        "; TS.CREATE t; TS.CREATE sums; TS.CREATERULE t sums AGGREGATION sum 10; TS.ADD t 1 1"
+    )
+    scene.undo()
+    expected = scene.client.execute_command(*query.split())
+    scene.send(mistake)
+    scene.undo("--overwrite")
+    assert scene.client.execute_command(*query.split()) == expected
+    assert "0 keys to write, 4 unchanged" in scene.undo("--overwrite")
+
+
+@pytest.mark.parametrize("present", ["nothing", "index", "keys"])
+def test_search_indexes_count_towards_the_memory_needed(scene, present):
+    index = "FT.CREATE i SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 4096 DISTANCE_METRIC L2"
+    keys = "; ".join(f"HSET doc:{n} v {'A' * 16384}" for n in range(256))  # 4 MiB
+    scene.flush_after(f"{index}; {keys}")
+    scene.send({"nothing": "PING", "index": index, "keys": keys}[present])
+    until(lambda: not scene.client.info("memory")["lazyfree_pending_objects"])
+    limit = scene.client.info("memory")["used_memory"] + ((2 if present == "keys" else 6) << 20)
+    scene.client.config_set("maxmemory", limit)
+    assert "Make room" in scene.undo(code=1)
+    scene.client.config_set("maxmemory", limit + (6 << 20))
+    scene.undo()
+
+
+def test_a_mistyped_id_does_not_select_an_earlier_flush(scene):
+    put(scene.backup, snapshot_stem(A, 0, 1000), EMPTY_RDB)
+    end = put_stream(scene.backup, A, 0, 1, "SET a 1; FLUSHALL; SET b 1; FLUSHALL")
+    assert "no flush" in scene.undo("--flush", f"{A[:8]}-{end - 1}", code=1)
