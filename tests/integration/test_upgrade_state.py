@@ -16,6 +16,7 @@ from router.control.lifecycle.legacy_state import probe
 from router.control.lifecycle.upgrade_new import UpgradeError
 from router.table import full_table
 from tests.support.patience import until
+from tests.support.replicas import call
 from tests.support.servers import Shardis
 from tests.support.shardctl import as_json
 
@@ -110,3 +111,15 @@ def test_an_older_server_is_queried_for_its_state(
         file.write_text("hz 30\n")
         config = probed(server).config
         assert (config["hz"], config["timeout"]) == (30, 700)
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_an_upgrade_leaves_a_snapshot_only_where_there_was_one(own_server, shards: int) -> None:
+    server = own_server(shards=shards, workers=1, extra=("--save", ""))
+    assert call(server, "MSET", "a", 1, "b", 2) == OK
+    as_json(server, "upgrade")
+    until(lambda: not any(server.directory.rglob("*.rdb")))
+    assert call(server, "SAVE") == OK
+    as_json(server, "upgrade")
+    assert call(server, "EXISTS", "a", "b") == b":2\r\n"
+    assert (server.directory / "dump.rdb").exists()

@@ -11,7 +11,8 @@ The first column is the sender:
     new  {"pid", "version", "data"}     its configuration is valid, and its code is imported. If it
                                         cannot take over, it sends {"error"} instead, and exits
     old  {"since": monotonic time}      all data is on disk. "since" is when clients were paused.
-                                        Versions after 0.2.0 attach the cached scripts
+                                        Versions after 0.2.0 attach the cached scripts, and those
+                                        after 0.4.0 add "is_transient" (see that function)
     new  {"serves": true}               it has loaded the data, and serves clients
     old  {"relieved": true}             the init system knows the new process; the old one exits
 
@@ -29,9 +30,11 @@ import socket
 import struct
 import time
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any, Final, TypedDict, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener, listener_from
+from persistence.files.layout import MANIFEST
 from protocol.version import SHARDIS_VERSION
 from router.common.listeners import ListenError, Listeners
 from router.common.log import logger
@@ -71,6 +74,7 @@ class Packet(TypedDict, total=False):
     version: str
     data: dict[str, Any]
     since: float
+    is_transient: bool
     serves: bool
     relieved: bool
 
@@ -89,6 +93,7 @@ class Predecessor:
         self._channel = channel
         self.sockets: list[Listener] = []
         self.since = 0.0
+        self.is_transient = False  # its snapshot was saved only for the upgrade
         self.scripts = None if channel is None else b""
         self.pause_seconds = 0.0  # how long clients were paused; 0 without a predecessor
         self._has_state = False
@@ -160,6 +165,7 @@ class Predecessor:
         if self._channel is None:
             return
         data = {name: config.show(name) for name in DATA}
+        was_transient = is_transient(config)  # for an old server that does not say
         with contextlib.suppress(OSError):
             self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
         packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
@@ -171,6 +177,7 @@ class Predecessor:
             logger.warning("The running server aborted the upgrade")
             raise ListenError("none")
         self.since = answer["since"]
+        self.is_transient = answer.get("is_transient", was_transient)
 
     def forget_unused(self, groups: Iterable[Listeners]) -> None:
         """Close the inherited listening sockets that none of `groups` uses."""
@@ -195,6 +202,12 @@ class Predecessor:
                 await asyncio.get_running_loop().sock_recv(channel, PACKET_BYTES_MAX)
         channel.close()
         logger.info("Upgrade complete; clients paused for %.0f ms", self.pause_seconds * 1000)
+
+
+def is_transient(config: Config) -> bool:
+    """Return whether the server keeps no data on disk, not even from a manual save."""
+    files = (Path(config["dir"], name) for name in (config["dbfilename"], MANIFEST))
+    return not (config["appendonly"] or config["save"] or any(map(os.path.exists, files)))
 
 
 def pack(**message: Unpack[Packet]) -> bytes:

@@ -57,6 +57,7 @@ from router.control.lifecycle.upgrade_new import (
     Packet,
     Predecessor,
     UpgradeError,
+    is_transient,
     pack,
     unpack,
 )
@@ -179,6 +180,7 @@ class Upgrade:
         self._successor: Successor | None = None
         self._task: asyncio.Task[None] | None = None
         self._since = 0.0
+        self._saver.files.is_transient = self.predecessor.is_transient
         # The cached scripts to restore when the shards next start. None except during an upgrade.
         self._scripts = self.predecessor.scripts
         self.state = "none"  # "preparing", "ending", "failed"
@@ -338,7 +340,9 @@ class Upgrade:
                     raise SaveError("AOF fsync failed")
                 await self._rewriter.require_loadable()
             else:
+                was_transient = await DATA_DISK.run(is_transient, self._config)
                 await self._saver.save_final(self._shutdown.stop_others)
+                self._saver.files.is_transient = was_transient
         except SaveError as error:
             await self._supervisor.hand_listeners(self._supervisor.client_holders)
             raise UpgradeError(f"the data can't be saved: {error}") from None
@@ -366,10 +370,11 @@ class Upgrade:
         if self._members.file is not None:
             self._members.file.close()
         self._rewriter.place.let_go()
+        message = Packet(since=self._since, is_transient=self._saver.files.is_transient)
         try:
-            successor.send_file(self._scripts or b"", since=self._since)
+            successor.send_file(self._scripts or b"", **message)
         except OSError:  # the upgrade can do without the scripts
-            successor.send(since=self._since)
+            successor.send(**message)
         serves = asyncio.ensure_future(successor.receive())
         told_to_end = asyncio.ensure_future(self._shutdown.begun.wait())
         await asyncio.wait([serves, told_to_end], return_when=asyncio.FIRST_COMPLETED)

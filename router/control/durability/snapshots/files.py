@@ -40,6 +40,7 @@ class SnapshotFiles:
         self._finishing_restore = asyncio.Lock()
         self.copy = CopyKeeper(config, supervisor)
         self.is_restoring = False  # an operator's file is loaded instead of the shards' files
+        self.is_transient = False  # the snapshot only carries the data through an upgrade
         self.unfinished: list[Path] = []  # the last save's files, until committed
         self.target = Path(), ""  # `dir` and `dbfilename` when the last save began
         # The last committed snapshot's `dir` and `dbfilename`, which CONFIG SET may have changed.
@@ -69,6 +70,14 @@ class SnapshotFiles:
         with contextlib.suppress(SaveError):  # the next save tries again
             await self._finish_restore()
         await self.copy.tick(may_merge=False)  # check whether dir/dbfilename needs a new merge
+
+    def discard_transient(self) -> None:
+        """Delete an upgrade's snapshot if nothing would replace it before a restart loads it."""
+        was_transient, self.is_transient = self.is_transient, False
+        if was_transient and not (self._config["save"] or self._config["appendonly"]):
+            self.copy.forget()
+            DATA_DISK.post(snapshot_set.commit_plain, *self.saved_in)
+            DATA_DISK.post(delete_files, [Path(*self.saved_in)])
 
     async def _finish_restore(self) -> None:
         async with self._finishing_restore:
@@ -107,6 +116,7 @@ class SnapshotFiles:
         the shard's PID. Raises SaveError.
         """
         await self._finish_restore()
+        self.is_transient = False
         self.target = directory, _ = self.place()
         try:
             manifest = await DATA_DISK.run(layout.read_manifest, directory)
@@ -142,6 +152,7 @@ class SnapshotFiles:
         The caller must hold Resource.DATASET.
         """
         directory, name = path.parent, self._config["dbfilename"]
+        self.is_transient = False
         self.copy.forget()
         try:
             await DATA_DISK.run(snapshot_set.replace_with_plain, path, directory / name)
