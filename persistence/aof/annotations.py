@@ -12,18 +12,24 @@ persistence/aof/log and read by persistence/aof/scanner.
 from __future__ import annotations
 
 import binascii
+import contextlib
+import mmap
 import os
+import sys
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from persistence.aof.parts import LogError, first_after
 from persistence.commit.debts import Debt
 
 FORMAT_GUARD: Final = b"#ERA format 4 needs a newer version of shardis"
 """Makes older versions refuse the AOF. They skip unknown comments, but not an invalid #ERA line."""
 UNSEQUENCED: Final = b"#ERA 0 - -"
 """Ends format 4 in the AOF of a server that is down to one shard."""
+UNDATED: Final = 1
+"""The value of a #TS comment after which aof-timestamp-enabled was off."""
 DATA_BYTES_MAX: Final = 720
 """The most bytes encoded in one #DATA line, so that the line stays under 1,024 bytes in base64."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -152,3 +158,14 @@ def boot_id() -> bytes:
         return BOOT_ID.read_bytes().strip()
     except OSError:
         return b"unknown"
+
+
+def last_timestamp(path: Path) -> int:
+    """Return the value of an incr file's last #TS comment, or 0. O(commands). Raises OSError."""
+    with (
+        contextlib.suppress(LogError, ValueError),  # an empty file cannot be mapped
+        path.open("rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data,
+    ):
+        return first_after(data, sys.maxsize)[1]
+    return 0

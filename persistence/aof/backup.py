@@ -20,6 +20,7 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+from persistence.aof.annotations import UNDATED
 from persistence.aof.choices import append_unchecked_generation
 from persistence.aof.log_layout import (
     BEGINS,
@@ -348,7 +349,9 @@ def _cut(log: Path, manifest: Manifest, second: int) -> None:
             offset, before = first_after(data, second)
         if offset >= 0:
             truncate_to(path, offset)
-        if before:
+        if before == UNDATED:
+            undated = part.name
+        elif before:
             stamped, undated = True, ""
         elif not stamped and not has_no_commands(path):
             undated = part.name

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecord
-from persistence.aof.annotations import Position
+from persistence.aof.annotations import UNDATED, Position
 from persistence.aof.log import Log
 from persistence.aof.logged_link import LoggedLink
 from protocol.errors import MISCONF_AOF
@@ -106,7 +106,16 @@ class AofWriter:
             if self.log.always:
                 self.log.start_sync()
         if "aof-timestamp-enabled" in changes:
-            self.log.timestamps = bool(changes["aof-timestamp-enabled"])
+            before, self.log.timestamps = self.log.timestamps, changes["aof-timestamp-enabled"]
+            if self.on and before != self.log.timestamps:
+                self.note_timestamps()
+
+    def note_timestamps(self) -> None:
+        """Log that timestamps begin or end here, so that a restore does not trust an older one."""
+        self.log.flush()  # a restore may truncate the file here, so end the last write
+        self.log.annotate(b"#TS:%d" % time.time())
+        if not self.log.timestamps:
+            self.log.annotate(b"#TS:%d" % UNDATED)
 
     def flush(self) -> bool:
         """Write the buffered data to the AOF. Return False if that fails or the AOF is off.
