@@ -12,16 +12,12 @@ persistence/aof/log and read by persistence/aof/scanner.
 from __future__ import annotations
 
 import binascii
-import contextlib
-import mmap
 import os
-import sys
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from persistence.aof.parts import LogError, first_after
 from persistence.commit.debts import Debt
 
 FORMAT_GUARD: Final = b"#ERA format 4 needs a newer version of shardis"
@@ -32,6 +28,7 @@ UNDATED: Final = 1
 """The value of a #TS comment after which aof-timestamp-enabled was off."""
 DATA_BYTES_MAX: Final = 720
 """The most bytes encoded in one #DATA line, so that the line stays under 1,024 bytes in base64."""
+SEARCH_BYTES: Final = 64 << 10
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 HEAD_BYTES: Final = 64
 PARTICIPANT_BITS: Final = 12
@@ -160,12 +157,15 @@ def boot_id() -> bytes:
         return b"unknown"
 
 
-def last_timestamp(path: Path) -> int:
-    """Return the value of an incr file's last #TS comment, or 0. O(commands). Raises OSError."""
-    with (
-        contextlib.suppress(LogError, ValueError),  # an empty file cannot be mapped
-        path.open("rb") as file,
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data,
-    ):
-        return first_after(data, sys.maxsize)[1]
-    return 0
+def may_have_timestamps(path: Path) -> bool:
+    """Return whether an incr file has a #TS comment, or a value that looks like one.
+
+    O(bytes before the first), in constant memory. Raises OSError.
+    """
+    mark, tail = b"\n#TS:", b"\n"
+    with path.open("rb", buffering=0) as file:
+        while chunk := file.read(SEARCH_BYTES):
+            if mark in tail + chunk[: len(mark)] or (b"#" in chunk and mark in chunk):
+                return True
+            tail = chunk[-len(mark) :]
+    return False

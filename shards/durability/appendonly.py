@@ -27,7 +27,7 @@ from actors.ipc.aof_records import AofRecord
 from actors.ipc.mailbox import Link
 from actors.ipc.messages import Recovering
 from persistence.aof import manifest as manifests
-from persistence.aof.annotations import UNDATED, has_header, last_timestamp
+from persistence.aof.annotations import has_header, may_have_timestamps
 from persistence.aof.log_layout import groups_of, groups_of_logs, owner_of, shards_of_logs
 from persistence.aof.logged_link import LoggedLink
 from persistence.aof.manifest import Manifest
@@ -219,7 +219,7 @@ class AppendOnly:
             descriptor = open_for_append(files.directory / part.name)
             incr_files = [files.directory / one.name for one in manifest.increments]
             was_sharded = self.recovered.generation is None and any(map(has_header, incr_files))
-            stamp = next(filter(None, map(last_timestamp, reversed(incr_files))), 0)
+            was_dated = any(map(may_have_timestamps, incr_files))
             if manifest != files.manifest:  # skip needless writes, which fail on a full disk
                 manifests.write(files.directory, manifest)
         except OSError as error:
@@ -235,7 +235,7 @@ class AppendOnly:
         self.log.attach()
         self.writer.on = files.has_base = True
         self.writer.history.redo(self._runner, self.recovered)
-        if stamp and self.log.timestamps == (stamp == UNDATED):
+        if was_dated:  # the setting may differ from the last run's
             self.writer.note_timestamps()
         self.log.flush()
         if self.recovered.is_shortened:

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from persistence.aof.annotations import SEARCH_BYTES, may_have_timestamps
 from tests.support.backups import run
 from tests.support.durable import LOGGED, ours, started
 from tests.support.patience import until
@@ -39,3 +40,11 @@ def test_only_the_period_without_timestamps_is_refused(tmp_path, shards, by_rest
     for second, keys in ((before, 2), (after, 0)):
         run("restore", backup, restored := tmp_path / str(second), "--at", second)
         assert f"loaded {keys} keys" in run("backup", "--verify", restored)
+
+
+@pytest.mark.parametrize("before", [0, *range(SEARCH_BYTES - 5, SEARCH_BYTES + 2)])
+def test_a_timestamp_is_found_across_two_reads(tmp_path, before):
+    path = tmp_path / "incr.aof"
+    for comment, is_found in ((b"#TS:7", True), (b"#ERA", False)):
+        path.write_bytes(b"\n" * before + comment + b"\r\n")
+        assert may_have_timestamps(path) == is_found
