@@ -22,14 +22,14 @@ from pathlib import Path
 from typing import Final
 
 from protocol.client.requests import encode
-from shardctl.archive import index
-from shardctl.archive.compaction import PACK_BYTES_MAX, Compactor
-from shardctl.archive.destination import AUDIT_SECONDS, PRUNE_SECONDS
-from shardctl.archive.follower import Follower, Options
-from shardctl.archive.objects import GROUP, PACKS, Mark, pack_head, snapshot_stem, upload
-from shardctl.archive.retention import prune
-from shardctl.archive.segmenter import Segmenter
-from shardctl.archive.stores import CHUNK_BYTES, MissingError, Store
+from shardctl.backup.archive import index
+from shardctl.backup.archive.compaction import PACK_BYTES_MAX, Compactor
+from shardctl.backup.archive.destination import AUDIT_SECONDS, PRUNE_SECONDS
+from shardctl.backup.archive.follower import Follower, Options
+from shardctl.backup.archive.objects import GROUP, PACKS, Mark, pack_head, snapshot_stem, upload
+from shardctl.backup.archive.retention import prune
+from shardctl.backup.archive.segmenter import Segmenter
+from shardctl.backup.archive.stores import CHUNK_BYTES, MissingError, Store
 from shardctl.common.client import Target
 
 DAY: Final = 86_400

@@ -6,6 +6,7 @@ import click
 
 from protocol.version import SHARDIS_VERSION
 from shardctl.assess.command import assess
+from shardctl.backup.command import backup, restore
 from shardctl.common.completion import completion
 from shardctl.common.options import with_connection
 from shardctl.diagnosis.doctor import doctor
@@ -28,10 +29,9 @@ from shardctl.sharding.move import move, moves
 from shardctl.sharding.rebalance import rebalance
 from shardctl.sharding.shards import shards
 from shardctl.sharding.slots import slots
-from shardctl.storage.backup import backup, restore
 from shardctl.storage.files import export, import_
 from shardctl.storage.recover import recover
-from shardctl.storage.undo import undo
+from shardctl.undo.command import undo
 
 
 @click.group(context_settings={"help_option_names": ["--help"]})

@@ -1,1 +1,1 @@
-"""Subcommands that work on data files: export, import, backup, restore, recover and undo."""
+"""Subcommands that work on data files: export, import and recover."""

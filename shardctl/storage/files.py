@@ -13,7 +13,7 @@ from typing import Final
 
 import click
 
-from shardctl.archive.stores import Store
+from shardctl.backup.archive.stores import Store
 from shardctl.common.client import Client, Target, config_of
 from shardctl.common.escaping import printable
 from shardctl.common.left_out import LeftOut

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from shardctl.archive.stores import CHUNK_BYTES, S3, ArchiveError, S3Store, Store
+from shardctl.backup.archive.stores import CHUNK_BYTES, S3, ArchiveError, S3Store, Store
 from shardctl.common.options import refuse
 
 BACKUP_STEM: Final = "backup.tar"
@@ -53,7 +53,7 @@ def download(url: str, default_name: str, scratch: Path) -> Path:
 
 def upload_backup(directory: Path, store: Store) -> None:
     """Upload a backup as one object, so that an interrupted upload leaves no partial backup."""
-    from shardctl.archive.objects import compress_object
+    from shardctl.backup.archive.objects import compress_object
 
     with scratch_directory() as scratch, (scratch / BACKUP_STEM).open("w+b") as file:
         with tarfile.open(fileobj=file, mode="w") as tar:
@@ -68,7 +68,7 @@ def upload_backup(directory: Path, store: Store) -> None:
 @contextlib.contextmanager
 def local_backup(source: Path | str) -> Iterator[Path]:
     """Yield the local directory of a one-off (not continuous) backup, downloading it if needed."""
-    from shardctl.archive.objects import unpack
+    from shardctl.backup.archive.objects import unpack
 
     if isinstance(source, Path):
         yield source

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from protocol.errors import ProtocolError
-from shardctl.archive.objects import Mark, Snapshot, unpack
-from shardctl.archive.reader import Archive
-from shardctl.archive.rebuild import selected_in, split_writes
-from shardctl.archive.stores import ArchiveError
+from shardctl.backup.archive.objects import Mark, Snapshot, unpack
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.rebuild import selected_in, split_writes
+from shardctl.backup.archive.stores import ArchiveError
 
 
 class Listed(NamedTuple):

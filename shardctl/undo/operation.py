@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from protocol.settings.words import text_of
+from shardctl.backup.values import Values
 from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
@@ -17,7 +18,6 @@ from shardctl.undo import staging
 from shardctl.undo.memory import MARGIN, index_bytes, read_room
 from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
 from shardctl.undo.renumbering import Renumbering
-from shardctl.undo.values import Values
 from shardctl.undo.writer import Writer
 
 NAMED_KEYS_MAX: Final = 20

@@ -12,9 +12,9 @@ from typing import Any, Final, Literal
 
 from protocol.glob import match
 from protocol.settings.words import bytes_of, text_of
+from shardctl.backup.values import SERIES, SPLIT_BYTES, Command, Values
 from shardctl.common.client import Client, ServerError, checked
 from shardctl.undo.renumbering import COUNT, Renumbering, counter_value
-from shardctl.undo.values import SERIES, SPLIT_BYTES, Command, Values
 
 BATCH_KEYS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 2 << 20

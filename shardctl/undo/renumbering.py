@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from shardctl.undo.values import Command, Values
+from shardctl.backup.values import Command, Values
 
 COUNT: Final = re.compile(rb"0|[1-9][0-9]{0,17}")
 MEMBERS: Final = {b"RPUSH": slice(2, None), b"SADD": slice(2, None), b"ZADD": slice(3, None, 2)}

@@ -18,7 +18,6 @@ records what the undo is doing there:
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import json
 import uuid
@@ -29,17 +28,15 @@ from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
 from protocol.settings.words import bytes_of
+from shardctl.backup.staged_keys import MARKER, fingerprint, split_fingerprints
 from shardctl.common.client import Client, ServerError, checked
 from shardctl.common.status import parse_clients, parse_info, take_keyspace
 from shardctl.undo.plan import WRITE_ORDER, Policy, Transfer, UndoError, batched, scan
-from shardctl.undo.values import Values
 
-MARKER: Final = "shardctl:undo:staging"
 DELETED: Final = "the staged keys were deleted"
 """Must match the error in commit.lua, which the script returns before it changes anything."""
 IN_USE: Final = "is now in use"
 """Must match the error that commit.lua returns for a staging database with application keys."""
-FINGERPRINT_BYTES: Final = 8
 FINGERPRINTS_PER_FIELD: Final = 10_000
 DATABASES_MAX: Final = 1024
 """Only databases with a lower number are used for staging."""
@@ -111,14 +108,6 @@ def _marker(client: Client, database: int) -> dict[str, str]:
     return {name: value for name, value in fields if value is not None}
 
 
-def fingerprint(name: bytes) -> bytes:
-    return hashlib.blake2b(name, digest_size=FINGERPRINT_BYTES).digest()
-
-
-def _split_fingerprints(chunk: bytes) -> Iterator[bytes]:
-    return (chunk[at : at + FINGERPRINT_BYTES] for at in range(0, len(chunk), FINGERPRINT_BYTES))
-
-
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
     """Return the name digests of the temporary keys that an undo wrote to `database`.
 
@@ -127,24 +116,7 @@ def read_fingerprints(client: Client, database: int) -> set[bytes]:
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
     found = map(bytes_of, itertools.takewhile(bool, chunks))
-    return {one for chunk in found for one in _split_fingerprints(chunk)}
-
-
-def staged_keys(values: Values) -> list[bytes]:
-    """Return the temporary keys of `shardctl undo` in `values`, one database of a backup.
-
-    A backup has such keys if it was taken during an undo. The result includes the key MARKER, in
-    which the undo lists the others.
-    """
-    marker, staged = MARKER.encode(), set[bytes]()
-    if values.type(marker) != b"hash":
-        return []
-    for verb, _, *items in values.pieces(marker, marker):
-        for field, chunk in zip(items[::2], items[1::2], strict=False):
-            if verb == b"HMSET" and field.startswith(b"keys:"):
-                staged.update(_split_fingerprints(chunk))
-    keys = values.keyspace.keys(values.database)
-    return [key for key in keys if key == marker or fingerprint(key) in staged]
+    return {one for chunk in found for one in split_fingerprints(chunk)}
 
 
 def _in_use(database: int) -> UndoError:

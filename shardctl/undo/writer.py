@@ -6,10 +6,10 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from shardctl.backup.values import Command
 from shardctl.common.client import Client, ServerError
 from shardctl.undo.memory import read_room
 from shardctl.undo.plan import BATCH_BYTES_MAX, BATCH_KEYS_MAX, UndoError
-from shardctl.undo.values import Command
 
 LARGE_COMMAND_BYTES: Final = 1_000_000  # below any proto-max-bulk-len or client-query-buffer-limit
 REPLICA_WAIT_MS: Final = 5000

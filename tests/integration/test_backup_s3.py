@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from scripts import oracles
-from shardctl.archive.stores import open_store
+from shardctl.backup.archive.stores import open_store
 from shardctl.storage.aof_import import load
 from tests.support.backups import covered_second, following, run, use_s3_endpoint
 from tests.support.patience import until
@@ -54,9 +54,9 @@ def s3(tmp_path_factory, monkeypatch):
 
 
 def test_backups_and_exports_go_to_s3_and_come_back(s3, own_server, tmp_path, monkeypatch):
-    monkeypatch.setattr("shardctl.archive.destination.AUDIT_SECONDS", 0.2)
-    monkeypatch.setattr("shardctl.archive.receiver.AUDIT_SECONDS", 0.2)
-    monkeypatch.setattr("shardctl.archive.compaction.FRESH_SEGMENTS_MAX", 1)
+    monkeypatch.setattr("shardctl.backup.archive.destination.AUDIT_SECONDS", 0.2)
+    monkeypatch.setattr("shardctl.backup.archive.receiver.AUDIT_SECONDS", 0.2)
+    monkeypatch.setattr("shardctl.backup.archive.compaction.FRESH_SEGMENTS_MAX", 1)
     address = free_port()
     options = f"--appendonly yes --repl-diskless-sync-delay 0 --primary-port {address}"
     server = own_server(shards=2, workers=1, extra=tuple(options.split()))

@@ -11,11 +11,18 @@ import shutil
 import pytest
 
 from bench.backup_week import Recorder
-from shardctl.archive import admission, compaction, destination, follower, receiver, segmenter
-from shardctl.archive.objects import Mark
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import ArchiveError, DirectoryStore, StoreError, open_store
-from shardctl.storage.point_in_time import Dataset
+from shardctl.backup.archive import (
+    admission,
+    compaction,
+    destination,
+    follower,
+    receiver,
+    segmenter,
+)
+from shardctl.backup.archive.objects import Mark
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import ArchiveError, DirectoryStore, StoreError, open_store
+from shardctl.backup.point_in_time import Dataset
 from tests.integration.test_released import FOLDER, untar
 from tests.support.backups import covered_second, following, run
 from tests.support.durable import ours, started

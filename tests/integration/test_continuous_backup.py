@@ -9,11 +9,11 @@ import threading
 
 import pytest
 
-from shardctl.archive import upload_queue
-from shardctl.archive.link import Link
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import ArchiveError, open_store
-from shardctl.storage.point_in_time import Dataset
+from shardctl.backup.archive import upload_queue
+from shardctl.backup.archive.link import Link
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import ArchiveError, open_store
+from shardctl.backup.point_in_time import Dataset
 from tests.support.backups import covered_second, following, run
 from tests.support.patience import until
 from tests.support.replicas import await_info, await_sync, call, follow, full_syncs, info

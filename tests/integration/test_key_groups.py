@@ -14,8 +14,8 @@ from click.testing import CliRunner
 
 from bench.backup_week import Recorder
 from protocol.settings.key_groups import BUILT_IN
-from shardctl.archive.objects import Mark
-from shardctl.archive.stores import open_store
+from shardctl.backup.archive.objects import Mark
+from shardctl.backup.archive.stores import open_store
 from shardctl.common.key_slots import key_slot
 from shardctl.sharding import key_groups
 from tests.support.backups import run

@@ -12,10 +12,17 @@ import pytest
 import redis
 
 from protocol.client.requests import encode
-from shardctl.archive.objects import Branch, Mark, compress_object, segment_stem, snapshot_stem
+from shardctl.backup import values
+from shardctl.backup.archive.objects import (
+    Branch,
+    Mark,
+    compress_object,
+    segment_stem,
+    snapshot_stem,
+)
 from shardctl.lifecycle.demo import SERVER, Demo
 from shardctl.storage.aof_import import aof_files, load
-from shardctl.undo import staging, values, writer
+from shardctl.undo import staging, writer
 from tests.support.backups import run
 from tests.support.patience import until
 from tests.support.servers import Configuration, free_ports

@@ -10,10 +10,10 @@ import pytest
 
 from replication.election.ballot import FIELD, Ballot
 from router.control.group.membership.roster import UNRELATED
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import open_store
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import open_store
+from shardctl.backup.point_in_time import Dataset
 from shardctl.lifecycle import accept_loss
-from shardctl.storage.point_in_time import Dataset
 from tests.sentinel.fleet import Fleet
 from tests.sentinel.groups import Group
 from tests.sentinel.test_sync_group import ON, await_active, await_reason, increment

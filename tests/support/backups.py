@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from click.testing import CliRunner
 
-from shardctl.archive.follower import Follower, Options
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import ArchiveError, open_store
+from shardctl.backup.archive.follower import Follower, Options
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import ArchiveError, open_store
 from shardctl.common.client import Target
 from shardctl.main import main
 from tests.support.patience import until

@@ -10,7 +10,7 @@ import pytest
 from persistence.aof.backup import BackupError, check, cut_at
 from persistence.aof.log_layout import has_all_bases, log_directory, mark_first_rewrite, owner_of
 from persistence.aof.manifest import Manifest, write
-from shardctl.storage.backup import restore
+from shardctl.backup.command import restore
 from shardctl.storage.files import import_
 
 NAME = "appendonly.aof"

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from shardctl.archive import admission, source
-from shardctl.archive.destination import Destination
-from shardctl.archive.stores import ArchiveError, open_store
-from shardctl.archive.upload_queue import UploadQueue
+from shardctl.backup.archive import admission, source
+from shardctl.backup.archive.destination import Destination
+from shardctl.backup.archive.stores import ArchiveError, open_store
+from shardctl.backup.archive.upload_queue import UploadQueue
 
 
 @pytest.fixture

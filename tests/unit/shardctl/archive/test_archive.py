@@ -12,10 +12,10 @@ from collections import deque
 import pytest
 
 from protocol.client.requests import encode
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.compaction import Compactor
-from shardctl.archive.follower import Follower
-from shardctl.archive.objects import (
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.compaction import Compactor
+from shardctl.backup.archive.follower import Follower
+from shardctl.backup.archive.objects import (
     Branch,
     Mark,
     Segment,
@@ -26,14 +26,14 @@ from shardctl.archive.objects import (
     snapshot_stem,
     unpack,
 )
-from shardctl.archive.reader import Archive
-from shardctl.archive.rebuild import write_commands
-from shardctl.archive.receiver import has_stalled
-from shardctl.archive.retention import prune
-from shardctl.archive.segmenter import Segmenter
-from shardctl.archive.stores import ArchiveError, DirectoryStore
-from shardctl.archive.upload_queue import SpoolFull, UploadQueue
-from shardctl.storage.undo import _catch_up
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.rebuild import write_commands
+from shardctl.backup.archive.receiver import has_stalled
+from shardctl.backup.archive.retention import prune
+from shardctl.backup.archive.segmenter import Segmenter
+from shardctl.backup.archive.stores import ArchiveError, DirectoryStore
+from shardctl.backup.archive.upload_queue import SpoolFull, UploadQueue
+from shardctl.undo.command import _catch_up
 from tests.support.backups import all_marks, following, run
 from tests.support.patience import until
 from tests.support.servers import free_port

@@ -12,9 +12,9 @@ import pytest
 
 from replication.process import progress
 from replication.status import Status
-from shardctl.archive.objects import Mark
-from shardctl.archive.source import has_current_offset
-from shardctl.storage import point_in_time
+from shardctl.backup import point_in_time
+from shardctl.backup.archive.objects import Mark
+from shardctl.backup.archive.source import has_current_offset
 
 
 class Clock:

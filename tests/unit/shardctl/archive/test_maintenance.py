@@ -12,17 +12,17 @@ import pytest
 
 from bench.backup_week import PING, MemoryStore, Recorder
 from protocol.client.requests import encode
-from shardctl.archive import compaction, index
-from shardctl.archive.audit import AuditedStore, last_restorable
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.compaction import Compactor
-from shardctl.archive.objects import PACKS, Branch, Mark, parse, put_text, unpack
-from shardctl.archive.reader import Archive
-from shardctl.archive.retention import prune
-from shardctl.archive.retention_setting import RetentionSetting
-from shardctl.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
-from shardctl.archive.stores import ArchiveError, StoreError
-from shardctl.storage.continuous import _problems
+from shardctl.backup.archive import compaction, index
+from shardctl.backup.archive.audit import AuditedStore, last_restorable
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.compaction import Compactor
+from shardctl.backup.archive.objects import PACKS, Branch, Mark, parse, put_text, unpack
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.retention import prune
+from shardctl.backup.archive.retention_setting import RetentionSetting
+from shardctl.backup.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
+from shardctl.backup.archive.stores import ArchiveError, StoreError
+from shardctl.backup.continuous import _problems
 from tests.support.backups import all_marks
 from tests.support.soak import scaled
 

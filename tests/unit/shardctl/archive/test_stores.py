@@ -9,8 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from shardctl.archive import stores
-from shardctl.archive.stores import DirectoryStore, MissingError, S3Store, StoreError
+from shardctl.backup.archive import stores
+from shardctl.backup.archive.stores import DirectoryStore, MissingError, S3Store, StoreError
 from tests.support.backups import use_s3_endpoint
 
 DATA = os.urandom(3 * stores.CHUNK_BYTES + 5)

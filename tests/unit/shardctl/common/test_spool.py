@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from shardctl.archive import upload_queue
-from shardctl.archive.objects import Branch, segment_stem, snapshot_stem
-from shardctl.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull, UploadQueue
+from shardctl.backup.archive import upload_queue
+from shardctl.backup.archive.objects import Branch, segment_stem, snapshot_stem
+from shardctl.backup.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull, UploadQueue
 from shardctl.common import spool
 from shardctl.common.spool import Spool, SpoolFile
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardctl.storage.backup import _copy_out
+from shardctl.backup.command import _copy_out
 from tests.unit.persistence.aof.test_backup import A, B, logs
 from tests.unit.shardctl.storage.test_replacing_data import run
 

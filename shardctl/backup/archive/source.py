@@ -15,11 +15,11 @@ from typing import Final
 
 from replication.election.identity import STANDING_FIELD, Identity, Standing
 from replication.status import SILENT_REPLICA
-from shardctl.archive import admission
-from shardctl.archive.destination import Destination
-from shardctl.archive.link import Link, read_position
-from shardctl.archive.objects import Branch, Mark
-from shardctl.archive.stores import StoreError
+from shardctl.backup.archive import admission
+from shardctl.backup.archive.destination import Destination
+from shardctl.backup.archive.link import Link, read_position
+from shardctl.backup.archive.objects import Branch, Mark
+from shardctl.backup.archive.stores import StoreError
 from shardctl.common.client import CLIENT_ERRORS, Client, Target
 from shardctl.common.replication import replication_from
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import click
 
-from shardctl.archive.follower import Follower, Options
-from shardctl.archive.index import INDEX, list_all
-from shardctl.archive.objects import (
+from shardctl.backup.archive.follower import Follower, Options
+from shardctl.backup.archive.index import INDEX, list_all
+from shardctl.backup.archive.objects import (
     FORGET,
     MARK_SECONDS_MAX,
     PACKS,
@@ -21,8 +21,8 @@ from shardctl.archive.objects import (
     put_text,
     verify,
 )
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import (
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import (
     ArchiveError,
     CorruptError,
     MissingError,
@@ -82,7 +82,7 @@ def list_times(source: Path | str, as_json: bool) -> None:
 
 
 def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None:
-    from shardctl.storage.point_in_time import Dataset, is_archive
+    from shardctl.backup.point_in_time import Dataset, is_archive
 
     if second is not None or is_archive(source):
         archive = Archive(open_store(source), use_index=second is not None)

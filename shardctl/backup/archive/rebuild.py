@@ -17,9 +17,9 @@ from persistence.files.rdb_header import read_fields
 from protocol.client.requests import encode
 from protocol.errors import ProtocolError
 from protocol.resp import Scanner
-from shardctl.archive.objects import Mark, Snapshot, format_time, unpack
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import CHUNK_BYTES, ArchiveError, StoreError
+from shardctl.backup.archive.objects import Mark, Snapshot, format_time, unpack
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import CHUNK_BYTES, ArchiveError, StoreError
 
 FLUSHES: Final = (b"FLUSHALL", b"FLUSHDB")
 NOT_WRITES: Final = (b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH")

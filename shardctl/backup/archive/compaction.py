@@ -16,8 +16,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-from shardctl.archive import index
-from shardctl.archive.objects import (
+from shardctl.backup.archive import index
+from shardctl.backup.archive.objects import (
     MARK_SECONDS_MAX,
     PACKS,
     Mark,
@@ -27,7 +27,7 @@ from shardctl.archive.objects import (
     read_segment,
     upload,
 )
-from shardctl.archive.stores import CorruptError, MissingError, Store, in_parallel
+from shardctl.backup.archive.stores import CorruptError, MissingError, Store, in_parallel
 
 FRESH_SEGMENTS_MAX: Final = 30
 PACK_BYTES_MAX: Final = 16 << 20

@@ -21,12 +21,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from shardctl.archive.destination import SLOW_RETRY_SECONDS, Destination
-from shardctl.archive.link import POLL_SECONDS, REFUSALS
-from shardctl.archive.receiver import Receiver
-from shardctl.archive.source import Source
-from shardctl.archive.stores import ArchiveError, Store, StoreError
-from shardctl.archive.upload_queue import UploadQueue
+from shardctl.backup.archive.destination import SLOW_RETRY_SECONDS, Destination
+from shardctl.backup.archive.link import POLL_SECONDS, REFUSALS
+from shardctl.backup.archive.receiver import Receiver
+from shardctl.backup.archive.source import Source
+from shardctl.backup.archive.stores import ArchiveError, Store, StoreError
+from shardctl.backup.archive.upload_queue import UploadQueue
 from shardctl.common.client import CLIENT_ERRORS, ServerError, Target
 
 RETRY_SECONDS: Final = 0.5

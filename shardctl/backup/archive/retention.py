@@ -19,9 +19,9 @@ from pathlib import Path
 
 from sortedcontainers import SortedList
 
-from shardctl.archive import index
-from shardctl.archive.catalog import Catalog, merge_range
-from shardctl.archive.objects import (
+from shardctl.backup.archive import index
+from shardctl.backup.archive.catalog import Catalog, merge_range
+from shardctl.backup.archive.objects import (
     EXPIRED,
     FORGET,
     Entry,
@@ -35,7 +35,7 @@ from shardctl.archive.objects import (
     stream_order,
     verify,
 )
-from shardctl.archive.stores import CorruptError, Store, in_parallel
+from shardctl.backup.archive.stores import CorruptError, Store, in_parallel
 
 _log = logging.getLogger("shardctl.backup")
 

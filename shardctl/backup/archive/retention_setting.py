@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from shardctl.archive.objects import GROUP, put_text
-from shardctl.archive.stores import Store, StoreError
+from shardctl.backup.archive.objects import GROUP, put_text
+from shardctl.backup.archive.stores import Store, StoreError
 from shardctl.common.quantities import format_duration
 
 DEFAULT_SECONDS: Final = 7 * 86_400

@@ -11,10 +11,10 @@ from dataclasses import replace
 from threading import Event
 from typing import Final
 
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.destination import AUDIT_SECONDS, Destination, has_hole
-from shardctl.archive.link import POLL_SECONDS, Link, read_position
-from shardctl.archive.objects import (
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.destination import AUDIT_SECONDS, Destination, has_hole
+from shardctl.backup.archive.link import POLL_SECONDS, Link, read_position
+from shardctl.backup.archive.objects import (
     MARK_SECONDS_MAX,
     Branch,
     Ended,
@@ -23,10 +23,10 @@ from shardctl.archive.objects import (
     format_time,
     snapshot_stem,
 )
-from shardctl.archive.segmenter import Segmenter
-from shardctl.archive.source import Source, branch_of
-from shardctl.archive.stores import ArchiveError
-from shardctl.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull
+from shardctl.backup.archive.segmenter import Segmenter
+from shardctl.backup.archive.source import Source, branch_of
+from shardctl.backup.archive.stores import ArchiveError
+from shardctl.backup.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull
 from shardctl.common.client import CLIENT_ERRORS, Client
 
 ACK_SECONDS: Final = 0.5

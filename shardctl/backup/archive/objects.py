@@ -19,7 +19,7 @@ from typing import IO, Final, NamedTuple
 import xxhash
 import zstandard
 
-from shardctl.archive.stores import CHUNK_BYTES, CorruptError, Store, scratch_file
+from shardctl.backup.archive.stores import CHUNK_BYTES, CorruptError, Store, scratch_file
 
 ID: Final = "([0-9a-f]{40})"
 ENDING: Final = r"-[0-9a-f]{16}\.zst"

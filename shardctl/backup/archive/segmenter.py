@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from shardctl.archive.objects import MARK_SECONDS_MAX, Mark, pack_head, segment_stem
+from shardctl.backup.archive.objects import MARK_SECONDS_MAX, Mark, pack_head, segment_stem
 
 SEGMENT_BYTES_MAX: Final = 8 << 20
 MARKS_PER_SEGMENT: Final = 2

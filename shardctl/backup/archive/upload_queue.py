@@ -19,8 +19,8 @@ from typing import Final
 import xxhash
 
 from persistence.files.durable import put_in_place, sync_file
-from shardctl.archive.objects import GROUP, Branch, Ended, Entry, Snapshot, compress, parse
-from shardctl.archive.stores import PARTIAL, ArchiveError
+from shardctl.backup.archive.objects import GROUP, Branch, Ended, Entry, Snapshot, compress, parse
+from shardctl.backup.archive.stores import PARTIAL, ArchiveError
 from shardctl.common.spool import Spool, SpoolFile
 
 OBJECTS_MAX: Final = 50_000

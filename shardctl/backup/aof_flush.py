@@ -27,8 +27,8 @@ from persistence.files.copying import clone_file
 from persistence.files.layout import LayoutError, slots_mask
 from persistence.files.slot_files import read_resized_groups
 from persistence.rdb.validation import DATABASES_MAX
-from shardctl.archive.objects import format_time
-from shardctl.archive.rebuild import FLUSHES, Flush, Point
+from shardctl.backup.archive.objects import format_time
+from shardctl.backup.archive.rebuild import FLUSHES, Flush, Point
 from shardctl.storage.aof_import import convert
 from shardctl.storage.import_merge import merge_files
 from shards.durability.resharding import drop_foreign_keys

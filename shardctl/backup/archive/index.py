@@ -21,9 +21,9 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.objects import PACKS, Entry, Mark, Segment, parse, unpack, upload
-from shardctl.archive.stores import CorruptError, MissingError, Store
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.objects import PACKS, Entry, Mark, Segment, parse, unpack, upload
+from shardctl.backup.archive.stores import CorruptError, MissingError, Store
 
 INDEX: Final = "index-"
 

@@ -19,7 +19,7 @@ from itertools import chain
 
 from sortedcontainers import SortedList
 
-from shardctl.archive.objects import Branch, Ended, Entry, Mark, Segment, Snapshot
+from shardctl.backup.archive.objects import Branch, Ended, Entry, Mark, Segment, Snapshot
 
 
 class Catalog:

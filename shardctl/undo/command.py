@@ -21,9 +21,9 @@ from shardctl.storage.remote import failing_as, scratch_directory
 from shardctl.storage.replay_option import SETTING
 
 if TYPE_CHECKING:
-    from shardctl.archive.objects import Mark
-    from shardctl.archive.reader import Archive
-    from shardctl.storage.point_in_time import Dataset
+    from shardctl.backup.archive.objects import Mark
+    from shardctl.backup.archive.reader import Archive
+    from shardctl.backup.point_in_time import Dataset
     from shardctl.undo.operation import Result
     from shardctl.undo.plan import Policy
 
@@ -131,8 +131,8 @@ def undo(
 
 
 def _list(source: Path | str, as_json: bool) -> None:
-    from shardctl.archive.objects import format_time
-    from shardctl.storage.point_in_time import recent_archive
+    from shardctl.backup.archive.objects import format_time
+    from shardctl.backup.point_in_time import recent_archive
     from shardctl.undo.flushes import list_flushes
 
     with failing_as("Listing"):
@@ -156,10 +156,10 @@ def _load(
     flush: str | None,
     wait: float,
 ) -> Dataset:
-    from shardctl.archive.link import read_mark
-    from shardctl.archive.reader import Archive
-    from shardctl.archive.stores import open_store
-    from shardctl.storage.point_in_time import Dataset, is_archive
+    from shardctl.backup.archive.link import read_mark
+    from shardctl.backup.archive.reader import Archive
+    from shardctl.backup.archive.stores import open_store
+    from shardctl.backup.point_in_time import Dataset, is_archive
     from shardctl.undo.flushes import mark_after
 
     with Client(target) as client:
@@ -206,8 +206,8 @@ def _restore(
     yes: bool,
     as_json: bool,
 ) -> Result:
+    from shardctl.backup.values import Values
     from shardctl.undo.operation import Operation, Result
-    from shardctl.undo.values import Values
     from shardctl.undo.writer import raise_if_server_wide
 
     reserved, targets = dataset.databases, _targets(dataset, into_db)
@@ -332,7 +332,7 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
     If `second` is None, wait for `now`, the server's current replication position. Exit with an
     error after `wait` seconds. A `wait` of 0 accepts the backup as it is.
     """
-    from shardctl.storage.point_in_time import await_archive
+    from shardctl.backup.point_in_time import await_archive
 
     def is_ready(archive: Archive) -> bool:
         last = archive.latest

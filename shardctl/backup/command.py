@@ -12,7 +12,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from shardctl.archive.stores import open_store
+from shardctl.backup.archive.stores import open_store
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.local_path import LocalPath, Location
@@ -89,8 +89,8 @@ def backup(
     server must be on this machine, with `appendonly yes`. --follow runs on any machine, needs no
     AOF, and can restore to any second that it recorded; --list shows the gaps.
     """
-    from shardctl.archive.follower import Options
-    from shardctl.storage import continuous
+    from shardctl.backup import continuous
+    from shardctl.backup.archive.follower import Options
 
     if follow + list_ + check + (forget_before is not None) > 1:
         raise click.UsageError("--follow, --list, --verify and --forget-before exclude each other")
@@ -219,7 +219,7 @@ def restore(
     from persistence.aof.stored import AofName, choose_name, stored_names
     from persistence.files import layout, replacement, unloaded
     from persistence.files.mode_file import read_mode
-    from shardctl.storage.point_in_time import is_archive
+    from shardctl.backup.point_in_time import is_archive
 
     for given in (appenddirname, appendfilename):
         if given is not None and (given in ("", ".", "..") or "/" in given):
@@ -262,7 +262,7 @@ def _stage_point(
     from persistence.files.group_file import read_groups, write_groups
     from persistence.files.layout import LayoutError
     from protocol.settings.key_groups import BUILT_IN
-    from shardctl.storage.point_in_time import (
+    from shardctl.backup.point_in_time import (
         Dataset,
         is_archive,
         mention_earlier_history,

@@ -14,20 +14,20 @@ import click
 
 from persistence.aof import manifest as manifests
 from protocol.client.requests import encode
-from shardctl.archive.objects import BRANCH, GROUP, SEGMENT, SNAPSHOT, Mark, format_time
-from shardctl.archive.reader import Archive
-from shardctl.archive.rebuild import Point, rebuild
-from shardctl.archive.stores import ArchiveError, open_store
+from shardctl.backup.aof_flush import rebuild_before_flush
+from shardctl.backup.archive.objects import BRANCH, GROUP, SEGMENT, SNAPSHOT, Mark, format_time
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.rebuild import Point, rebuild
+from shardctl.backup.archive.stores import ArchiveError, open_store
+from shardctl.backup.staged_keys import staged_keys
+from shardctl.backup.values import Values
 from shardctl.common.escaping import printable
-from shardctl.storage.aof_flush import rebuild_before_flush
 from shardctl.storage.aof_import import load
 from shardctl.storage.remote import local_backup
-from shardctl.undo.plan import batched
-from shardctl.undo.staging import staged_keys
-from shardctl.undo.values import Values
 
 AOF_FOLDER: Final = "appendonlydir"
 AOF_NAME: Final = "appendonly.aof"
+DEL_KEYS_MAX: Final = 1000
 LAG_SECONDS_MAX: Final = 5
 POLL_SECONDS: Final = 0.25
 
@@ -134,7 +134,9 @@ class Dataset:
         """
         with incr.open("ab") as file:
             for database in filter(self.keyspace.size, range(self.context.databases)):
-                for keys in batched(staged_keys(Values(self.context, database))):
+                staged = staged_keys(Values(self.context, database))
+                for at in range(0, len(staged), DEL_KEYS_MAX):
+                    keys = staged[at : at + DEL_KEYS_MAX]
                     file.write(encode([b"SELECT", b"%d" % database]) + encode([b"DEL", *keys]))
                     for key in keys:
                         self.keyspace.delete(database, key)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from shardctl.archive import index
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.objects import (
+from shardctl.backup.archive import index
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.objects import (
     EXPIRED,
     MARK_SECONDS_MAX,
     PACKS,
@@ -21,8 +21,14 @@ from shardctl.archive.objects import (
     read_segment,
     stream_order,
 )
-from shardctl.archive.segmenter import IDLE_SECONDS_MAX
-from shardctl.archive.stores import ArchiveError, CorruptError, MissingError, Store, in_parallel
+from shardctl.backup.archive.segmenter import IDLE_SECONDS_MAX
+from shardctl.backup.archive.stores import (
+    ArchiveError,
+    CorruptError,
+    MissingError,
+    Store,
+    in_parallel,
+)
 
 
 @dataclass(slots=True)

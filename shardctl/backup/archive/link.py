@@ -7,8 +7,8 @@ import re
 from typing import Final
 
 from replication.status import ANNOUNCE
-from shardctl.archive.objects import ID, Mark
-from shardctl.archive.stores import ArchiveError
+from shardctl.backup.archive.objects import ID, Mark
+from shardctl.backup.archive.stores import ArchiveError
 from shardctl.common.client import Client, ProtocolError, ServerError, request
 from shardctl.common.replication_client import ReplicationClient
 from shardctl.common.status import parse_info

@@ -6,9 +6,9 @@ import logging
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.objects import PACKS, Entry, Mark, Segment, parse, stream_order, verify
-from shardctl.archive.stores import CorruptError, MissingError, Store, in_parallel
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.objects import PACKS, Entry, Mark, Segment, parse, stream_order, verify
+from shardctl.backup.archive.stores import CorruptError, MissingError, Store, in_parallel
 
 _log = logging.getLogger("shardctl.backup")
 

@@ -13,11 +13,11 @@ from typing import Final
 import xxhash
 
 from replication.election.identity import Identity
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.link import REFUSALS
-from shardctl.archive.objects import GROUP, Branch
-from shardctl.archive.reader import Archive
-from shardctl.archive.stores import ArchiveError, Store, StoreError
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.link import REFUSALS
+from shardctl.backup.archive.objects import GROUP, Branch
+from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.stores import ArchiveError, Store, StoreError
 from shardctl.common.client import Client, ServerError, Target, config_of
 from shardctl.common.status import parse_info
 

@@ -14,12 +14,12 @@ from collections import deque
 from pathlib import Path
 from typing import Final
 
-from shardctl.archive import admission, index
-from shardctl.archive.audit import AuditedStore, last_restorable
-from shardctl.archive.catalog import Catalog
-from shardctl.archive.compaction import Compactor
-from shardctl.archive.link import POLL_SECONDS
-from shardctl.archive.objects import (
+from shardctl.backup.archive import admission, index
+from shardctl.backup.archive.audit import AuditedStore, last_restorable
+from shardctl.backup.archive.catalog import Catalog
+from shardctl.backup.archive.compaction import Compactor
+from shardctl.backup.archive.link import POLL_SECONDS
+from shardctl.backup.archive.objects import (
     GROUP,
     MARK_SECONDS_MAX,
     Branch,
@@ -31,10 +31,10 @@ from shardctl.archive.objects import (
     parse,
     put_text,
 )
-from shardctl.archive.retention import Verdicts, prune
-from shardctl.archive.retention_setting import RetentionSetting
-from shardctl.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
-from shardctl.archive.upload_queue import UploadQueue
+from shardctl.backup.archive.retention import Verdicts, prune
+from shardctl.backup.archive.retention_setting import RetentionSetting
+from shardctl.backup.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
+from shardctl.backup.archive.upload_queue import UploadQueue
 
 SLOW_RETRY_SECONDS: Final = 60.0
 PRUNE_SECONDS: Final = 3600.0

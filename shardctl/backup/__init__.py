@@ -1,0 +1,1 @@
+"""Implements `shardctl backup` and `restore`, and loads a backup for `shardctl undo`."""
