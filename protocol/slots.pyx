@@ -3,9 +3,9 @@
 The CRC is CCITT/XMODEM (polynomial 0x1021, no reflection, start 0), taken over the hash tag when
 the key has one.
 
-Key groups (protocol/settings/key_groups) imply a tag for some keys. The router activates them before it
-forks, so that all processes of a server agree on every key's slot. protocol/regrouping changes them
-while there is one shard.
+Key groups (protocol/settings/key_groups) imply a tag for some keys. The router activates them
+before it forks, so that all processes of a server agree on every key's slot. protocol/regrouping
+changes them while there is one shard.
 """
 
 from libc.stdint cimport uint32_t
