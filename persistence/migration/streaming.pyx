@@ -22,6 +22,11 @@ cdef enum:
 
 cdef dict senders = {}, receivers = {}
 
+# By type: a function that searches part of a value for its largest piece. It takes the value's
+# address and a cursor (a list of integers, empty at the start and the end), and returns the next
+# cursor and the size. The value may change between calls.
+piece_finders = {}
+
 
 cdef class Sender:
     cdef int write(self, Buffer *out, size_t size) except -1:

@@ -1,6 +1,6 @@
 """Measures the keys of slots, so that a move can be planned before it copies anything."""
 
-from persistence.migration.streaming import has_sender, has_tables, receives_parts
+from persistence.migration.streaming import has_sender, has_tables, piece_finders, receives_parts
 
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -63,14 +63,19 @@ cdef void add_item(void *total, const DictItem *item) noexcept nogil:
     (<uint64_t *>total)[0] += item.length + item.value_length
 
 
-cdef tuple search_step(Keyspace keyspace, int database, bytes name, uint64_t cursor):
+cdef tuple search_step(Keyspace keyspace, int database, bytes name, place):
     """Return the next cursor, and the largest piece in this part of a collection.
 
     A list or a stream takes one step, in O(nodes), as the start of its copy does.
     """
     cdef Key key = keyspace.key(name, database)
     cdef const Entry *entry = store_find(keyspace.store, &key)
-    cdef uint64_t bucket, largest = 0
+    cdef bint is_path = isinstance(place, list)     # the key's type may have changed meanwhile
+    cdef uint64_t bucket, largest = 0, cursor = 0 if is_path else place
+    if entry != NULL and <int>entry_type(entry) in piece_finders:
+        place, largest = piece_finders[<int>entry_type(entry)](
+            <size_t>entry_pointer(entry), place if is_path else [])
+        return place or 0, largest
     if entry == NULL or entry_type(entry) == TYPE_STRING or core_type(entry_type(entry)) == NULL:
         return 0, 0
     cdef const void *value = entry_pointer(entry)
@@ -105,13 +110,13 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
         entry = store.scratch.entries[i]
         type, size = entry_type(entry), store_entry_footprint(store, entry)
         total += size + BUCKET_BYTES
+        name = entry_key(entry, &length)
+        element = max(element, <uint64_t>length)
         if type == TYPE_STRING:
             continue
         if type == TYPE_HASH or core_type(type) == NULL:
             documents += size
-        if large is not None and core_type(type) != NULL and (
-                size > SEARCHED_BYTES_MIN or is_compressed(entry)):
-            name = entry_key(entry, &length)
+        if large is not None and (size > SEARCHED_BYTES_MIN or is_compressed(entry)):
             large.append(name[:length])
         if core_type(type) != NULL or (size > whole and receives_parts(type)):
             element = max(element, size // max(store_value_length(store, entry), <uint64_t>1))

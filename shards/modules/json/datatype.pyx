@@ -1,9 +1,10 @@
 """See datatype.pxd. In RDB data a document is one string: JSON text, or in version 4 CBOR."""
 
+from persistence.migration.streaming import piece_finders
 from shards.modules.json import limits
 from shards.modules.json.cbor import load_cbor
 from shards.modules.json.outline import size_of_cbor
-from shards.modules.json.streaming import DocumentReceiver, DocumentSender
+from shards.modules.json.streaming import DocumentReceiver, DocumentSender, find_piece
 
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -113,3 +114,4 @@ hooks.check = check
 hooks.revert = revert
 TYPE_JSON = register_type("ReJSON-RL", &hooks)
 register_streaming(TYPE_JSON, DocumentSender, DocumentReceiver)
+piece_finders[<int>TYPE_JSON] = find_piece

@@ -18,6 +18,13 @@ from shards.modules.json.node cimport (
 from shards.modules.json.text cimport write_item, write_string
 from shards.modules.json.tree cimport Tree
 
+cdef enum:
+    SEARCHED_PER_STEP = 16384
+
+cdef struct Search:
+    uint64_t largest
+    uint32_t left               # values to visit in this step
+
 cdef packed struct Token:
     uint8_t kind
     uint32_t name_length
@@ -44,6 +51,31 @@ cdef Frame *unfinished(Buffer *stack) noexcept:
             return frame
         stack.used -= sizeof(Frame)
     return NULL
+
+
+cdef list search_node(const Node *node, list path, Search *search):
+    """Resume at `path`, which has the innermost slot first. Return the next path, or None."""
+    cdef uint32_t slot, first = path.pop() if path else 0
+    cdef size_t length = 0
+    cdef Item item
+    for slot in range(first, node.count):
+        if search.left == 0:
+            return [slot]
+        search.left -= 1
+        if node.is_object:
+            node_name(node, slot, &length)
+        node_read(node, slot, &item)
+        search.largest = max(search.largest, <uint64_t>(length + item.length))
+        rest = None if item.node == NULL else search_node(item.node, path, search)
+        if rest is not None:
+            return [*rest, slot]
+    return None
+
+
+def find_piece(size_t address, list cursor not None):
+    cdef Search search = Search(0, SEARCHED_PER_STEP + len(cursor))
+    rest = search_node((<const Tree *>address).top, cursor, &search)
+    return rest or [], search.largest
 
 
 @cython.final

@@ -4,6 +4,8 @@ An element's ID is its number plus one. Elements are written in their first layo
 cached distances and which every Redis 8 reads.
 """
 
+from persistence.migration.streaming import piece_finders
+
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
@@ -122,6 +124,16 @@ cdef void encode_part(Encoder *encoder, const void *value, uint32_t part) noexce
         first = (part - first_element_part(vectors)) * vectors.part_elements
         for number in range(first, min(first + vectors.part_elements, vectors.count)):
             encode_element(encoder, vectors, number)
+
+
+def find_piece(size_t address, list cursor not None):
+    """Measure the names and attributes of one part."""
+    cdef const VectorSet *vectors = <const VectorSet *>address
+    cdef uint64_t number, size = 0, first = cursor[0] if cursor else 0
+    cdef uint64_t end = min(first + vectors.part_elements, vectors.count)
+    for number in range(first, end):
+        size += vectors.elements[number].name_length + vectors.elements[number].attribute_length
+    return [end] if end < vectors.count else [], size
 
 
 cdef void encode(Encoder *encoder, const void *value) noexcept nogil:
@@ -479,3 +491,4 @@ hooks.encode_part = encode_part
 TYPE_VECTOR_SET = register_type("vectorset", &hooks)
 register_streaming(TYPE_VECTOR_SET, None, PartReceiver)
 register_steps(TYPE_VECTOR_SET, DecodingSteps)
+piece_finders[<int>TYPE_VECTOR_SET] = find_piece
