@@ -391,6 +391,7 @@ class ShardMemory(TypedDict):  # the reply to "slots-memory", in bytes
     slack: int  # resident memory that holds no data
     indexes: int
     databases: int  # their fixed arrays, which every shard with keys in them needs
+    arrays: list[int]  # which those are: twice the database number, plus 1 for the TTLs
     maximum: int  # maxmemory, or 0 if this shard does not enforce it
     room: int  # below that limit, for the whole server
 

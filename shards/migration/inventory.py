@@ -101,12 +101,15 @@ async def memory_of(runner: Runner, compactor: Compactor | None) -> ShardMemory:
             break
         await asyncio.sleep(STEP_SECONDS)
     keyspace = runner.keyspace
-    arrays = sum(
-        bool(keyspace.size(number)) + bool(keyspace.expiring_size(number))
+    arrays = [
+        2 * number + kind
+        for kind, size in enumerate((keyspace.size, keyspace.expiring_size))
         for number in range(runner.context.databases)
-    )
+        if size(number)
+    ]
     return {
-        "databases": arrays * DATABASE_BYTES,
+        "databases": len(arrays) * DATABASE_BYTES,
+        "arrays": arrays,
         "slack": compactor.slack() if compactor else 0,
         "indexes": limit.search_bytes,
         "maximum": limit.maximum,

@@ -2,7 +2,8 @@
 
 Before each batch, the source measures its slots, and the batch is cut to fit:
 
-- The free memory of the container or machine, since the keys exist twice until the cutover.
+- The free memory of the container or machine, since the keys and their index entries exist twice
+  until the cutover.
 - transit-memory-budget, plus the unused part of maxmemory.
 - With search indexes, the unused part of maxmemory alone. Each shard has its own vocabulary, so
   the indexes grow for good. So does each database that is new to the target.
@@ -18,6 +19,7 @@ import asyncio
 import sys
 import time
 from dataclasses import dataclass
+from functools import reduce
 from typing import Final, NamedTuple
 
 from actors.ipc.messages import Compact, MeasureSlots, ShardMemory
@@ -95,10 +97,18 @@ class SlotSize(NamedTuple):
     element: int = 0  # the largest piece of a collection: a few elements, or a stream's groups
     whole: int = 0  # the largest value that cannot be copied in pieces
 
-    @property
-    def buffers(self) -> int:
-        """The temporary memory that it takes to copy the largest piece."""
-        return max(self.element, self.whole) * PIECE_FACTOR
+    def plus(self, other: SlotSize) -> SlotSize:
+        return SlotSize(
+            self.total + other.total,
+            self.documents + other.documents,
+            max(self.element, other.element),
+            max(self.whole, other.whole),
+        )
+
+    def resident(self, indexes: int) -> int:
+        """Return the free memory that a copy may need, given the size of the source's indexes."""
+        copied = self.total + min(self.documents * INDEX_FACTOR, indexes)
+        return int(copied * COPY_FACTOR) + max(self.element, self.whole) * PIECE_FACTOR
 
 
 EMPTY: Final = SlotSize()
@@ -207,7 +217,7 @@ class Limits:
         return [SlotSize(*sizes) if sizes else EMPTY for sizes in await ask(giver, request)]
 
     def _obstacle(
-        self, slot: int, size: SlotSize, room: int, spare: int, *, is_forced: bool
+        self, slot: int, size: SlotSize, room: int, spare: int, indexes: int, *, is_forced: bool
     ) -> str:
         """Return why a slot cannot move even by itself, or ""."""
         if size.total > room:
@@ -215,7 +225,7 @@ class Limits:
                 f"not enough memory to copy slot {slot}, which has {_megabytes(size.total)}; raise "
                 "transit-memory-budget or maxmemory"
             )
-        if (needed := int(size.total * COPY_FACTOR) + size.buffers) > spare:
+        if (needed := size.resident(indexes)) > spare:
             return (
                 f"not enough free memory to copy slot {slot}, which needs {_megabytes(needed)}; "
                 "raise the container's memory limit, or delete keys"
@@ -244,26 +254,30 @@ class Limits:
 
     async def require_all(self, giver: Child, slots: list[int], *, is_automatic: bool) -> None:
         """Raise Refused unless each of these slots of `giver` can move. O(their keys)"""
+        indexes = (await ask(giver, {"op": "slots-memory"}))["indexes"]
         sizes = await self._measure(giver, slots, NO_LIMIT)
         room, spare = self._transit_room(is_automatic=is_automatic), spare_memory()
         if spare <= 0:
             raise Refused(NO_FREE_MEMORY)
         for slot, size in zip(slots, sizes, strict=True):
-            if size.total and (why := self._obstacle(slot, size, room, spare, is_forced=False)):
+            if size.total and (
+                why := self._obstacle(slot, size, room, spare, indexes, is_forced=False)
+            ):
                 raise Refused(why)
 
-    async def fit_optional(self, job: Job, giver: Child, slots: list[int]) -> bool:
+    async def fit_optional(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> bool:
         """Whether all `slots` of an `auto-unite` job can move at once."""
         memory: ShardMemory = await ask(giver, {"op": "slots-memory"})
+        databases = _new_databases(memory, await ask(taker, {"op": "slots-memory"}))
         room = min(self._transit_room(is_automatic=False), job.bytes_max or NO_LIMIT)
         room = max(min(room, int(spare_memory() / COPY_FACTOR)), 0)
         sizes = await self._measure(giver, slots, room, is_optional=True)
-        total, buffers = sum(size.total for size in sizes), max(size.buffers for size in sizes)
+        batch = reduce(SlotSize.plus, sizes)
         return (
-            total <= room
-            and total * COPY_FACTOR + buffers <= max(spare_memory(), 0)
-            and sum(size.documents for size in sizes) <= _documents_max(memory)
-            and all(max(size.element, size.whole) <= OPTIONAL_STEP_BYTES_MAX for size in sizes)
+            batch.total <= room
+            and batch.resident(memory["indexes"]) <= max(spare_memory() - databases, 0)
+            and batch.documents <= _documents_max(memory)
+            and max(batch.element, batch.whole) <= OPTIONAL_STEP_BYTES_MAX
         )
 
     async def fit(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> tuple[int, int]:
@@ -271,10 +285,14 @@ class Limits:
 
         Raises Immovable for the first slot, Refused and Lost.
         """
-        present = (await self._memory(taker))["databases"]
+        present = await self._memory(taker)
         memory = await self._memory(giver)
+        databases, indexes = _new_databases(memory, present), memory["indexes"]
         # A departing shard's exit frees as much as the target needs.
-        if not (giver.leaving or _has_room_for_databases(memory, memory["databases"] - present)):
+        if not (
+            giver.leaving
+            or _has_room_for_databases(memory, memory["databases"] - present["databases"])
+        ):
             raise Refused(NO_ROOM_FOR_DATABASES)
         if self._is_over_allowance(giver):
             raise Refused(
@@ -282,7 +300,7 @@ class Limits:
                 f"'shardctl restart' for it, or raise transit-memory-budget, and try again"
             )
         deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while (spare := spare_memory()) <= 0:
+        while (spare := spare_memory() - databases) <= 0:
             if time.monotonic() > deadline or job.state != "moving":
                 raise Refused(NO_FREE_MEMORY)
             await asyncio.sleep(WAIT_SECONDS)
@@ -291,22 +309,22 @@ class Limits:
         if self._used > SMALL_SHARD_BYTES:
             bytes_max = min(bytes_max, max(int(self._used * BATCH_SHARE), BATCH_BYTES_MIN))
         sizes = await self._measure(giver, slots, bytes_max)
-        count = total = documents = buffers = 0
+        count, batch = 0, EMPTY
         for slot, size in zip(slots, sizes, strict=False):
             if size is EMPTY:
                 count += 1
                 continue
-            why = self._obstacle(slot, size, room, spare, is_forced=job.is_forced)
-            documents, buffers = documents + size.documents, max(buffers, size.buffers)
-            is_full = total + size.total > min(bytes_max, (spare - buffers) / COPY_FACTOR)
-            if count and (why or is_full or documents > documents_max):
+            why = self._obstacle(slot, size, room, spare, indexes, is_forced=job.is_forced)
+            grown = batch.plus(size)
+            is_full = grown.total > bytes_max or grown.resident(indexes) > spare
+            if count and (why or is_full or grown.documents > documents_max):
                 break
             if why:
                 raise Immovable([slot], why)
-            if documents > documents_max:
+            if grown.documents > documents_max:
                 raise Refused(NO_ROOM_FOR_INDEXES)
-            count, total = count + 1, total + size.total
-        return count, total
+            count, batch = count + 1, grown
+        return count, batch.total
 
     def moved(self, giver: Child, size: int) -> bool:
         """Record that `size` bytes have left shard `giver`. Return whether to `reclaim` now."""
@@ -346,6 +364,12 @@ class Limits:
                 reply.cancel()
             await self._memory(giver)
         baseline.stubborn = baseline.growth if baseline.growth > tolerated else 0
+
+
+def _new_databases(source: ShardMemory, target: ShardMemory) -> int:
+    """Return the bytes of the source's databases that the target would have to allocate."""
+    missing = set(source["arrays"]).difference(target["arrays"])
+    return source["databases"] * len(missing) // max(len(source["arrays"]), 1)
 
 
 def _has_room_for_databases(memory: ShardMemory, size: int) -> bool:

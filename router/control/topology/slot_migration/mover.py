@@ -342,7 +342,7 @@ class SlotMover:
         taker = self._supervisor.shards[job.target]
 
         async def attempt_optional() -> None:
-            if not await self.limits.fit_optional(job, giver, slots):  # all or nothing
+            if not await self.limits.fit_optional(job, giver, taker, slots):  # all or nothing
                 job.state = "cancelled"
                 return
             await self.holds.require_short_handover(slots, giver)

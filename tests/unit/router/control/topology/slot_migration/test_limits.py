@@ -21,6 +21,7 @@ class Rig:
     def __init__(self, monkeypatch):
         self.sizes = [[MB, 0, 0, 0] for _ in range(512)]
         self.memory = {"slack": 50 * MB, "indexes": 0, "databases": 0, "maximum": 0, "room": 0}
+        self.memory["arrays"], self.target_arrays = [], []
         self.spare, self.can_compact, self.compactions = USED, True, 0
         self.shard = SimpleNamespace(index=0, epoch=0, name="shard 0", leaving=False)
         self.target, self.target_slack = SimpleNamespace(index=1, epoch=0), 50 * MB
@@ -42,7 +43,7 @@ class Rig:
 
     async def ask(self, shard, message):
         if shard is self.target:
-            return {"slack": self.target_slack, "databases": 0}
+            return {"slack": self.target_slack, "databases": 0, "arrays": self.target_arrays}
         if message["op"] == "slots-measure":
             return [self.sizes[slot] for slot in message["slots"]]
         if message["op"] == "slots-compact":
@@ -54,6 +55,9 @@ class Rig:
     def fit(self, first=0):
         slots = list(range(first, 512))
         return asyncio.run(self.limits.fit(self.job, self.shard, self.target, slots))[0]
+
+    def fit_optional(self):
+        return asyncio.run(self.limits.fit_optional(self.job, self.shard, self.target, [0]))
 
     def move(self):
         size = self.fit() * MB
@@ -177,3 +181,28 @@ def test_a_move_waits_for_the_source_only_once_enough_has_left(rig):
     rig.fit()
     assert not rig.limits.moved(rig.shard, limits.NEGLIGIBLE_BYTES)
     assert rig.limits.moved(rig.shard, 1)
+
+
+def test_index_entries_need_free_memory_without_maxmemory_too(rig):
+    rig.sizes = [[MB, MB, 0, 0] for _ in range(512)]
+    rig.memory["indexes"], rig.spare = 200 * MB, 100 * MB
+    assert (rig.fit(), rig.fit_optional()) == (2, True)
+    rig.sizes[0] = [20 * MB, 20 * MB, 0, 0]
+    assert not rig.fit_optional()
+    with pytest.raises(Immovable, match="free memory"):
+        rig.fit()
+    with pytest.raises(Refused, match="free memory"):
+        asyncio.run(rig.limits.require_all(rig.shard, [0], is_automatic=False))
+    rig.memory["indexes"] = MB
+    assert rig.fit() == 13
+
+
+@pytest.mark.parametrize("present", [[], list(range(1000, 2000))])
+def test_databases_that_are_new_to_the_target_need_free_memory(rig, present):
+    rig.memory |= {"databases": 200 * MB, "arrays": list(range(1000))}
+    rig.spare, rig.target_arrays = 150 * MB, present
+    assert not rig.fit_optional()
+    with pytest.raises(Refused, match="free memory"):
+        rig.fit()
+    rig.target_arrays = list(range(900))
+    assert (rig.fit(), rig.fit_optional()) == (32, True)
