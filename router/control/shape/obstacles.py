@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 from dataclasses import dataclass
-from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
 from router.config import Config
@@ -19,10 +18,8 @@ from router.control.replication.sync_target import SyncTarget
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
 from router.control.topology.resizing.resizer import Resizer
+from router.control.topology.slot_migration.disk_space import SHARD_DISK_BYTES
 from router.control.topology.slot_migration.mover import SlotMover
-
-SHARD_DISK_BYTES: Final = 8 << 20
-"""The disk space that each shard preallocates for its AOF."""
 
 
 @dataclass(slots=True)

@@ -220,6 +220,7 @@ class Resizer:
             while len(shards) < count:
                 if spare_memory() < PROCESS_BYTES:
                     raise Refused(NO_FREE_MEMORY)
+                await self._moves.disk.require_shard()
                 await self._add()
         except (ListenError, MoveError, OSError, SaveError, StartError) as error:
             self._set_count(len(shards))

@@ -12,7 +12,8 @@ from actors.ipc.messages import PutSlots, ReadSlots
 from actors.ipc.passage import PLACES
 from protocol.knobs import knob
 from router.control.supervisor.child import Child
-from router.control.topology.retry import Again, Immovable, Lost, MoveError, ask
+from router.control.topology.retry import Again, Immovable, Lost, MoveError, Refused, ask
+from router.control.topology.slot_migration.disk_space import NO_ROOM_FOR_AOF
 from router.control.topology.slot_migration.limits import NO_FREE_MEMORY, too_slow
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
@@ -97,6 +98,8 @@ class Copier:
                 if found["void"]:
                     raise Lost(EMPTIED)
                 if found["bytes"]:
+                    if job.is_short_of_disk:
+                        raise Refused(NO_ROOM_FOR_AOF)
                     self._charge(job, found["bytes"])
                     kept = asyncio.ensure_future(self._keep(job, taker, found))
                 left, hurries = found["left"], found["hurries"]

@@ -31,6 +31,7 @@ class Job:
     immovable: dict[int, str] = field(default_factory=dict)  # slots that stay, and why
     is_refused: bool = False  # it failed because of a limit
     is_short_of_memory: bool = False  # the running copy must be aborted
+    is_short_of_disk: bool = False  # likewise
     copied_until: float = 0.0  # loop time until which the rate limit is used up
     keys: int = 0  # keys copied so far
     bytes: int = 0

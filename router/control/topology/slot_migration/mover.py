@@ -57,6 +57,7 @@ from router.control.topology.retry import (
 )
 from router.control.topology.slot_migration.copier import Copier
 from router.control.topology.slot_migration.cutover import Cutover
+from router.control.topology.slot_migration.disk_space import DiskSpace
 from router.control.topology.slot_migration.limits import (
     ELEMENT_BYTES_MAX,
     NO_LIMIT,
@@ -113,6 +114,7 @@ class SlotMover:
         self._copier = Copier(self.holds)
         self._cutover = Cutover(*core, self.holds, self._copier, self.ownership)
         self.limits = Limits(*core)
+        self.disk = DiskSpace(self._config, self._supervisor, self._place)
         self.problem = ""  # why the latest moves or resize stopped short, for INFO
         self._count = 0
 
@@ -345,6 +347,7 @@ class SlotMover:
             if not await self.limits.fit_optional(job, giver, taker, slots):  # all or nothing
                 job.state = "cancelled"
                 return
+            await self.disk.require(0)
             await self.holds.require_short_handover(slots, giver)
             async with self._scheduler.run(Operation.MOVE_SLOTS):
                 await self._try(job, source, slots)
@@ -354,7 +357,9 @@ class SlotMover:
                 if job.state != "moving":
                     return
                 count, size = await self.limits.fit(job, giver, taker, slots)
-                job.is_short_of_memory = False
+                if size:
+                    await self.disk.require(size)
+                job.is_short_of_memory = job.is_short_of_disk = False
                 await self._try(job, source, slots[:count])
             if self.owners[slots[0]] != source and self.limits.moved(giver, size):
                 with contextlib.suppress(Lost):  # wait until the source has freed the moved keys
@@ -370,7 +375,7 @@ class SlotMover:
             probe.cancel()
 
     async def _probe(self, job: Job, shards: Sequence[Child]) -> None:
-        """Watch a batch: record how long its shards keep a request waiting, and check the memory.
+        """Watch a batch: record how long its shards keep a request waiting, and check its limits.
 
         Clients wait just as long, whether the cause is a cutover or a slow step of the copy.
         """
@@ -389,7 +394,7 @@ class SlotMover:
                         job.early_wait = max(job.early_wait, clock() - began)
                 await asyncio.sleep(PROBE_SECONDS)
 
-        await asyncio.gather(watch_memory(job), *map(time_reply, shards))
+        await asyncio.gather(watch_memory(job), self.disk.watch(job), *map(time_reply, shards))
 
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
         """Make the moved keys count towards maxmemory on shard `taker` instead of `giver`.

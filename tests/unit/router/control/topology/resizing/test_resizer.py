@@ -58,7 +58,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Mock(),
         AsyncMock(prepare_generation=AsyncMock(return_value=begin_generation)),
         Mock(),
-        Mock(ownership=Mock(resize=resize)),
+        Mock(ownership=Mock(resize=resize), disk=AsyncMock()),
         members,
         AsyncMock(),
     )

@@ -24,7 +24,7 @@ class Idle(SlotMover):
         shards = [SimpleNamespace(joined=True, leaving=False) for _ in range(2)]
         plan = SimpleNamespace(slots=[(0, SLOTS - 1, 0)])
         supervisor: Any = SimpleNamespace(shards=shards, plan=plan)
-        super().__init__({}, supervisor, SimpleNamespace(), SimpleNamespace())  # type: ignore[arg-type]
+        super().__init__({"appendonly": False}, supervisor, SimpleNamespace(), SimpleNamespace())  # type: ignore[arg-type]
 
     async def _run(self) -> None:
         await asyncio.Event().wait()
@@ -173,3 +173,9 @@ def test_what_is_left_is_known_at_once_however_slowly_it_is_copied() -> None:
         await again
 
     asyncio.run(copy())
+
+
+def test_a_copy_stops_when_the_disk_runs_short() -> None:
+    job = Job(1, [0], 1, 1, "moving", is_short_of_disk=True)
+    with pytest.raises(MoveError, match="disk space"):
+        asyncio.run(Copying(4).copy(job))
