@@ -411,7 +411,7 @@ class SlotMover:
     async def _try(self, job: Job, source: int, slots: list[int]) -> None:
         giver, taker = (self._supervisor.shards[index] for index in (source, job.target))
         epochs = giver.epoch, taker.epoch
-        why = ""
+        why, keys = "", job.keys
         if not self.ownership.map_is_kept:
             await self.ownership.keep_map()
         try:
@@ -444,6 +444,9 @@ class SlotMover:
         except BaseException:
             self._give_up(giver, taker, slots)
             raise
+        finally:
+            if self.owners[slots[0]] != taker.index:
+                job.keys = keys  # the target discards its copies
         self._give_up(giver, taker, slots)
 
     def _give_up(self, giver: Child, taker: Child, slots: list[int]) -> None:

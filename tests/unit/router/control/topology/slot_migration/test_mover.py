@@ -179,3 +179,16 @@ def test_a_copy_stops_when_the_disk_runs_short() -> None:
     job = Job(1, [0], 1, 1, "moving", is_short_of_disk=True)
     with pytest.raises(MoveError, match="disk space"):
         asyncio.run(Copying(4).copy(job))
+
+
+def test_discarded_copies_do_not_count_as_moved_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    wishes, job = Copying(4), Job(1, [0], 1, 1, "moving", keys=7)
+    for index, shard in enumerate(wishes._supervisor.shards):
+        vars(shard).update(index=index, epoch=0, link=None)
+    wishes.ownership.map_is_kept = True
+    monkeypatch.setattr(mover, "ask", AsyncMock(return_value=0))
+    monkeypatch.setattr(copier, "ask", wishes._ask)
+    monkeypatch.setattr(wishes._cutover, "flip", AsyncMock(side_effect=MoveError))
+    with pytest.raises(MoveError):
+        asyncio.run(wishes._try(job, 0, [0]))
+    assert (wishes.reads, job.keys) == (4, 7)
