@@ -69,6 +69,7 @@ LOOK_SECONDS: Final = 0.05
 """How often to check whether the slot moves have finished."""
 RETRY_SECONDS: Final = 5.0
 """The delay before retrying, if the slots of a departing shard could not be moved."""
+ATTEMPTS_MAX: Final = 3
 
 NO_PORT: Final = "can't listen on the new shard's port. Check server logs."
 T = TypeVar("T")
@@ -322,9 +323,11 @@ class Resizer:
     async def _rebalance(self, count: int) -> None:
         """Spread the slots over the first `count` shards, and remove the others."""
         shards = self._supervisor.shards
+        failures = 0
         try:
             while not await self._move(count):
-                if self._budget is not None:
+                failures += 1
+                if self._budget is not None or failures == ATTEMPTS_MAX:
                     raise MoveError(self.error or "slots were moved to a departing shard")
                 await self._rest(RETRY_SECONDS)
             while len(shards) > count:

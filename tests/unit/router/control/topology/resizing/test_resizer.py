@@ -114,3 +114,16 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
         assert done[2:] == [{"shards": 3}]
 
     asyncio.run(scenario())
+
+
+def test_a_removal_that_keeps_failing_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
+    shards = [Mock(leaving=False), Mock(leaving=True)]
+    config = Config(values={"sched-batch": "no"})
+    resizer = Resizer(config, Mock(shards=shards), Scheduler(), *[Mock()] * 6)
+    resizer._jobs = [Mock(error="a database was flushed", only_left_slots=False)]
+    monkeypatch.setattr(resizer, "_move", AsyncMock(side_effect=[False] * 3))
+    monkeypatch.setattr(resizer, "_rest", AsyncMock())
+    monkeypatch.setattr(f"{Resizer.__module__}.follow_process_count", Mock())
+    asyncio.run(resizer._rebalance(1))
+    assert resizer.figures()["error"] == "a database was flushed"
+    assert (resizer.wanted, shards[1].leaving) == (2, False)
