@@ -41,7 +41,7 @@ RESERVE_SHARE: Final = 0.02
 """This share of the container's or machine's memory is left to the clients."""
 COPY_FACTOR: Final = 1.25
 """The resident memory that a copy may need, per byte of data."""
-PIECE_FACTOR: Final = 6
+PIECE_FACTOR: Final = 8
 """What it needs in addition, per byte that is copied in one step: both shards and the AOF buffer
 such a piece whole, several times over."""
 WAIT_SECONDS_MAX: Final = 5.0

@@ -144,16 +144,16 @@ def test_only_an_operator_moves_a_slot_beyond_the_usual_limits(rig):
 
 
 @pytest.mark.parametrize("size", [[100 * MB, 0, 100 * MB, 0], [100 * MB, 0, 0, 100 * MB]])
-def test_a_value_copied_in_one_step_needs_seven_times_its_size(rig, size):
-    rig.sizes[0], rig.job.is_forced, rig.spare = size, True, 700 * MB
+def test_a_value_copied_in_one_step_needs_nine_times_its_size(rig, size):
+    rig.sizes[0], rig.job.is_forced, rig.spare = size, True, 900 * MB
     with pytest.raises(Immovable, match="free memory"):
         rig.fit()
-    rig.spare = 750 * MB
+    rig.spare = 950 * MB
     assert rig.fit() == 1
 
 
 def test_a_batch_leaves_room_for_its_largest_piece(rig):
-    rig.sizes[0], rig.spare = [10 * MB, 0, 10 * MB, 0], 80 * MB
+    rig.sizes[0], rig.spare = [10 * MB, 0, 10 * MB, 0], 100 * MB
     assert rig.fit() == 7
 
 
