@@ -66,6 +66,7 @@ class Acl:
         self.numbers: dict[bytes, int] = {DEFAULT_USER: DEFAULT_NUMBER}
         self.next_number = DEFAULT_NUMBER + 1
         self.users: dict[bytes, User] = {DEFAULT_USER: self._open_user()}
+        self.is_file_saved = False  # the ACL file comes from ACL SAVE, possibly with edits
         self.set_password(config["requirepass"])
         self._load_configured()
         if config["requirepass"] and self.default.nopass:
@@ -272,6 +273,7 @@ class Acl:
         if DEFAULT_USER not in self.users:
             self._put(self._open_user())
         self.mark_saved()
+        self.is_file_saved = is_saved(content)
         lost = {
             name: remaining_channels_if_revoked(before[name], self.users[name])
             for name in kept & set(before)
@@ -332,7 +334,13 @@ class Acl:
         path = os.path.join(os.getcwd(), self.config["aclfile"])
         saved = self.definitions()
         await CONFIG_DISK.run(replace_file, path, b"".join(line + b"\n" for line in self.lines()))
-        self.loaded = saved
+        self.loaded, self.is_file_saved = saved, True
+
+
+def is_saved(content: bytes) -> bool:
+    """Whether the text of an ACL file seems to come from ACL SAVE, possibly with later edits."""
+    # ACL SAVE writes this flag, which people omit. Redis 7.2 would reject a comment as a mark.
+    return b"sanitize-payload" in content
 
 
 def remaining_channels_if_revoked(old: User, new: User) -> list[bytes] | None:

@@ -58,6 +58,10 @@ REVOKED = (
     b"ERR The ACL file gives user '%b' a password or nopass that the group has revoked. Update the "
     b"file, for example with ACL SAVE, or restore that access with ACL SETUSER"
 )
+OUTDATED = (
+    b"ERR This server's ACL file lacks a change that the group has made to user '%b'. Add it to "
+    b"the file, or undo it with ACL SETUSER or ACL DELUSER. ACL SAVE overwrites the file"
+)
 NO_USER = b"ERR User '%b' not found"
 NO_COMMAND = b"ERR Command '%b' not found"
 
@@ -179,6 +183,8 @@ async def acl_load(
             state = None if sharing is None else sharing.state
             if state and (names := state.revoked_in(acl.definitions_in(content))):
                 raise CommandError(REVOKED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
+            if state and (names := state.undone_by(content)):
+                raise CommandError(OUTDATED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
             message = acl.load_file(content)
             if state:
                 state.note_files()

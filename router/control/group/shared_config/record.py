@@ -35,7 +35,7 @@ class Record:
     monitors: Sequence[str]  # "GROUP at ADDRESS" for each sentinel and server; identifies the group
     entries: Entries = field(default_factory=dict)  # the shared users, settings and scripts
     # The files as they were at startup. A deployment may regenerate them, which is not an edit.
-    # A startup from a file that CONFIG REWRITE produced keeps the earlier value.
+    # A startup from a file that CONFIG REWRITE or ACL SAVE produced keeps the earlier value.
     at_start: View = field(default_factory=dict)
     current: View = field(default_factory=dict)  # the files as last loaded or written
     writing: View | None = None  # what a CONFIG REWRITE or ACL SAVE in flight is writing

@@ -15,12 +15,13 @@ from typing import Any, Final
 from actors.ipc.messages import ChangeUsers
 from protocol.settings.words import bytes_of, text_of
 from router.acl.rules import RuleError, hashed
-from router.acl.users import Acl
+from router.acl.users import Acl, is_saved
 from router.common.log import logger
 from router.config import BY_NAME, Config, scopes
 from router.control.group.shared_config import users
 from router.control.group.shared_config.ledger import (
     EDIT,
+    EXISTS,
     EXPENDABLE,
     FLUSH,
     LOGIN,
@@ -88,6 +89,7 @@ class SharedState:
         self._files, self._checksum = self._file_view(), checksum
         self._edits = self._find_edits(stored, is_rewritten) if stored else set()
         self._original = stored.at_start if stored and is_rewritten else self._files
+        self._note_original_users(stored.at_start if stored and acl.is_file_saved else self._files)
         as_of = stored.as_of if stored else WEAK
         self.record = stored if stored and self._edits else self._new_record(as_of)
         if self._edits:
@@ -120,6 +122,11 @@ class SharedState:
     def _is_in_acl_file(self, key: str) -> bool:
         return key.startswith(USER) and bool(self._config["aclfile"])
 
+    def _note_original_users(self, view: View) -> None:
+        """Take the users in `view` as the ACL file's contents before any ACL SAVE."""
+        rest = {key: x for key, x in self._original.items() if not self._is_in_acl_file(key)}
+        self._original = rest | {key: x for key, x in view.items() if self._is_in_acl_file(key)}
+
     def _checksum_of(self, view: View) -> str:
         return fingerprint({key: x for key, x in view.items() if not self._is_in_acl_file(key)})
 
@@ -128,11 +135,12 @@ class SharedState:
         is_untouched = stored.checksum != self._checksum == self._checksum_of(self._files)
 
         def is_edited(key: str) -> bool:
-            if not (is_kept := self._is_in_acl_file(key)) and is_untouched:
+            if not (is_acl := self._is_in_acl_file(key)) and is_untouched:
                 return False
-            # Unless CONFIG REWRITE produced the file, a deployment tool may have restored its
-            # original contents. That does not count as an edit.
-            at_start = None if is_kept or is_rewritten else stored.at_start
+            # Unless CONFIG REWRITE or ACL SAVE produced the file, a deployment tool may have
+            # restored its original contents. That does not count as an edit.
+            is_produced = self._acl.is_file_saved if is_acl else is_rewritten
+            at_start = None if is_produced else stored.at_start
             views = stored.current, stored.writing, at_start
             return all(view is None or view.get(key) != self._files.get(key) for view in views)
 
@@ -241,6 +249,32 @@ class SharedState:
         """
         self._files = self.record.current = self._file_view()
         self.record.writing, self.record.as_of, self._view = None, self.ledger.highest, None
+        if not self._acl.is_file_saved:
+            self._note_original_users(self._files)
+            self.record.at_start = self._original
+
+    def undone_by(self, content: bytes) -> list[str]:
+        """Return the users that the group has changed, and that ACL LOAD would change back.
+
+        `content` is the ACL file's text. What the operator has edited in it does not count.
+        """
+        if not (definitions := self._acl.definitions_in(content)):
+            return []
+        new, running = (_view_of(self._config.loaded, x) for x in (definitions, self._definitions))
+        earlier = [self._files] if is_saved(content) else [self._files, self._original]
+        old_users, new_users = (users.by_user(view.items()) for view in (self._files, new))
+        undone = {
+            key.split(" ")[1]
+            for key in self.ledger.entries
+            if key.startswith(USER) and new.get(key) != running.get(key)
+            if any(view.get(key) == new.get(key) for view in earlier)
+        }
+        deleted = {
+            name
+            for name in old_users.keys() - new_users.keys()
+            if users.key_of(name, EXISTS) in earlier[-1]
+        }
+        return sorted(undone - deleted)
 
     def revoked_in(self, definitions: Mapping[bytes, Sequence[str]]) -> list[str]:
         """Return the users to whom `definitions` gives a password that the sentinel group revoked.

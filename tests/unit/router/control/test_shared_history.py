@@ -6,12 +6,16 @@ import asyncio
 import json
 import random
 from functools import partial
-from unittest.mock import AsyncMock
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from protocol.errors import CommandError
 from router.config.rewriter import checksum_in
+from router.control.admin import Call
+from router.control.commands import acl as commands
 from router.control.group.membership.queries import QueryError
 from router.control.group.shared_config import claims, sharing
 from router.control.group.shared_config.record import Record
@@ -127,6 +131,74 @@ def test_an_edit_loses_only_to_the_changes_that_its_member_has_missed(caplog):
     meet(a, b)
     assert [(one.config["hz"], one.config["timeout"]) for one in (a, b)] == [(30, 2)] * 2
     assert "Ignoring the config files' values of hz:" in caplog.text
+
+
+@pytest.fixture
+def pair(monkeypatch):
+    """Two members with ACL files. The first has revoked a right, added a user and run ACL SAVE."""
+    disk = SimpleNamespace(run=AsyncMock(side_effect=lambda job, *args: job(*args)))
+    monkeypatch.setattr(commands, "CONFIG_DISK", disk)
+    monkeypatch.setattr("router.acl.users.CONFIG_DISK", disk)
+    for name in "ab":
+        Path(f"{name}.acl").write_text(APP)
+    a, b = (Member(name, f"aclfile {name}.acl") for name in "ab")
+    a.set_user("app", "-flushall")
+    a.set_user("new", "on >n")
+    a.state.begin_writing()
+    asyncio.run(a.acl.save_file())
+    a.state.note_files()
+    meet(a, b)
+    return a, b
+
+
+def load(member, text):
+    Path(member.config["aclfile"]).write_text(text)
+    call, changes = Call(CALLER, [], MagicMock()), MagicMock(publish_users=AsyncMock())
+    asyncio.run(commands.acl_load(call, member.config, member.acl, changes, member))
+    member.state.record_users(member.acl.users)
+
+
+def restart(member, text):
+    Path(member.config["aclfile"]).write_text(text)
+    member.restart()
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+@pytest.mark.parametrize("edit", ["", "user extra on >e"])
+def test_a_redeployed_acl_file_rolls_nothing_back(pair, edit, restarts):
+    a, b = pair
+    for _ in range(restarts):
+        a.restart()
+    restart(a, APP + edit)
+    meet(a, b)
+    assert not b.acl.permits(b"app", [b"FLUSHALL"])
+    assert (b.accepts("new", "n"), b.accepts("extra", "e")) == (True, bool(edit))
+
+
+@pytest.mark.parametrize("text", [APP + "user new on >n", APP.replace("@all", "@all -flushall")])
+def test_acl_load_refuses_a_file_that_has_missed_a_change(pair, text):
+    for one in pair:
+        with pytest.raises(CommandError, match="lacks a change"):
+            load(one, text)
+
+
+@pytest.mark.parametrize("apply", [load, restart])
+def test_a_saved_acl_file_can_be_edited_back(pair, apply):
+    a, b = pair
+    a.set_user("new", ">unsaved")
+    apply(a, Path("a.acl").read_text().replace(" -flushall", "").partition("user new")[0])
+    meet(a, b)
+    assert b.acl.permits(b"app", [b"FLUSHALL"])
+    assert b"new" not in b.acl.users
+
+
+@pytest.mark.parametrize("apply", [load, restart])
+def test_a_loaded_edit_can_be_reverted(pair, apply):
+    a, b = pair
+    load(b, APP.replace("@all", "get") + "user new on >n")
+    apply(b, APP)
+    meet(a, b)
+    assert b"new" not in a.acl.users
 
 
 def test_the_record_of_an_older_release_opens():
