@@ -22,7 +22,7 @@ from router.control.durability.snapshots.save_points import SavePoints
 from router.control.group.membership.stalls import StallFence
 from router.control.group.membership.standing import StandingQuery
 from router.control.group.membership.stepping_down import StepDown
-from router.control.group.shared_config.sharing import Sharing
+from router.control.group.shared_config.sharing import ForeignRecord, Sharing
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import GO_ON
 from router.control.process.banner import say_ready
@@ -59,7 +59,11 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         return 1
     sharing = Sharing(config, acl) if config["sentinel-group"] else None
     if sharing is not None:
-        await sharing.open(is_upgrade=startup.predecessor.lives)
+        try:
+            await sharing.open(is_upgrade=startup.predecessor.lives)
+        except ForeignRecord as error:
+            logger.critical("Cannot start: %s", error)
+            return 1
     use_dataset(stored_dataset(startup.place.path, Path(config["dir"]), Names.of(config.values)))
     renew_marks()  # the launching process may have started other servers
     renew_weights()

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.disk_queue import CONFIG_DISK
-from persistence.files.layout import SHARED_FILE
+from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of, text_of
 from router.acl.users import Acl
@@ -91,6 +91,10 @@ BUSY: Final = b"TRYAGAIN Another member of the group is changing the shared conf
 MALFORMED: Final = b"ERR Invalid request"
 
 
+class ForeignRecord(Exception):
+    """Starting would overwrite what may be the last copy of the group's users and settings."""
+
+
 @dataclass(slots=True)
 class Block:
     """The changes of one EXEC, which pauses all other clients, including the sentinels.
@@ -117,6 +121,7 @@ class Sharing:
 
     def __init__(self, config: Config, acl: Acl) -> None:
         self._config = config
+        self._former_monitors = ""  # those of an ignored record that has users or settings
         stored = self._read()
         self._had_record = stored is not None
         text = _config_text(config)
@@ -141,7 +146,7 @@ class Sharing:
         """At startup, apply the ACL users and settings that this server's sentinel group shares.
 
         Apply the copy on disk first. Then, unless `is_upgrade`, wait briefly for newer changes from
-        the other servers.
+        the other servers. Raises ForeignRecord.
         """
         config, state = self._config, self.state
 
@@ -155,8 +160,16 @@ class Sharing:
             self._connect(Queries(config, "", resolve), receive)
             round = self.peers.begin_round()
             await self.peers.wait(round, self._has_heard_enough, START_SECONDS_MAX)
+            if self._former_monitors:
+                await self.peers.wait(round, self._has_heard_enough, LISTED_MEETING_SECONDS_MAX)
             self._is_informed = self._has_heard_enough()
             self.peers.cancel()
+            if self._former_monitors and not any(one.answered for one in self.peers.others):
+                raise ForeignRecord(
+                    f"{self._path} has the users and settings of {self._former_monitors}, and no "
+                    "other member answers. If this group has changed its name or addresses, change "
+                    f"them in that file and in {MEMBER_FILE} too. Otherwise, delete both files"
+                )
             self._apply_at_start()
         apply_diagnosis(config.values)
         await self._store()
@@ -688,6 +701,8 @@ class Sharing:
             return None
         if set(monitors_of(self._config)).isdisjoint(stored.monitors):
             logger.warning("Ignoring %s: it belongs to another group", self._path)
+            if any(key.startswith((USER, SETTING)) for key in stored.entries):
+                self._former_monitors = ", ".join(stored.monitors)
             return None
         return stored
 

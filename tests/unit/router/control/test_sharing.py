@@ -309,6 +309,23 @@ def test_the_stored_record_is_used_if_a_sentinel_or_a_server_is_the_same(before,
     assert bool(Member({}, 1, FILE.replace(before, after)).state.scripts) == is_used
 
 
+@pytest.mark.parametrize("has_peer", [False, True])
+@pytest.mark.parametrize("change", [("main", "other"), ("0.1:", "0.2:")])
+def test_a_group_that_has_moved_does_not_overwrite_its_record(monkeypatch, change, has_peer):
+    network, text, state = {}, FILE.replace(*change), Member({}, 1).state
+    if has_peer:
+        Member(network, 2, text)
+    state.record_settings(["hz"])
+    Path(SHARED_FILE).write_text(state.encode())
+    one = Member(network, 1, text)
+    monkeypatch.setattr(sharing, "Queries", lambda *_: one)
+    monkeypatch.setattr(sharing, "apply_diagnosis", list)
+    with contextlib.nullcontext() if has_peer else pytest.raises(Exception, match="main at 127"):
+        asyncio.run(one.sharing.open(is_upgrade=False))
+    assert sharing.CONFIG_DISK.run.called == has_peer
+    assert "set hz" not in one.state.ledger.entries
+
+
 @pytest.mark.parametrize("damage", ["", "[" * 10**5, {"user x": ""}, {"set hz": 1}], ids=type)
 def test_a_damaged_record_is_ignored(damage):
     state = Member({}, 1).state
