@@ -70,18 +70,21 @@ async def primary_address(
 
 @subcommand("LEADER-EPOCH", 3)
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Reply with this sentinel's election state for a primary: [epoch, sentinels, error].
+    """Reply with this sentinel's election state for a primary: [epoch, sentinels, error, fault].
 
     - `epoch`: the epoch of its latest vote, or the config epoch if that is higher.
     - `sentinels`: how many sentinels it knows, including itself.
     - `error`: empty, unless a server denies it SHARDIS ELECT, which failovers need when
       min-sync-replicas is set.
+    - `fault`: empty, unless the primary rejects its login, which rules out any failover.
     """
     group = group_named(service.state, args[2])
-    reply.array(3)
+    reply.array(4)
     reply.integer(max(group.vote.epoch, group.config_epoch))
     reply.integer(len(group.peers) + 1)
     reply.bulk(bytes_of(max(server.refusal for server in group.servers)))
+    is_rejected = group.primary.endpoint.rejects_login
+    reply.bulk(b"cannot log in to the primary: check its auth-pass" if is_rejected else b"")
 
 
 @subcommand("MASTER", 3)

@@ -74,6 +74,7 @@ def _on_pong(state: State, group: Group, node: Node, reply: Value) -> None:
     endpoint = node.endpoint
     endpoint.replied_at = state.now
     code = reply.text.partition(" ")[0] if isinstance(reply, ErrorReply) else ""
+    endpoint.rejects_login = code in ("NOAUTH", "NOPERM")
     if (reply == "PONG" or code in HEALTHY_ERRORS) and not endpoint.is_misaddressed:
         endpoint.healthy_at, endpoint.waiting_since = state.now, None
     elif code == "NOAUTH":

@@ -36,6 +36,7 @@ class Endpoint:
         self.healthy_at = now
         self.waiting_since: int | None = None  # when the wait for a healthy reply began
         self.is_misaddressed = False  # a sentinel with another ID answers at this address
+        self.rejects_login = False  # according to its last reply to PING
         self.last_error = ""  # so that a repeated error is logged once
 
 

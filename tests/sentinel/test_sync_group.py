@@ -236,3 +236,15 @@ def test_the_only_replica_with_a_write_is_awaited_unless_a_test_skips_that_rule(
         assert group.sentinel.ask("SENTINEL FAILOVER main").startswith("NOGOODSLAVE")
         a.start(wait=False)
         increment(group, a, 2)
+
+
+def test_the_guarantee_is_inactive_while_a_sentinel_cannot_act(fleet):
+    group = Group(fleet, lines=[(*ON, "user blind on >p +@all -ping &*")] * 3)
+    a, *_ = await_active(group)
+    assert group.sentinel.ask("SENTINEL SET main down-after-milliseconds 600000") == "OK"
+    assert group.sentinel.ask("SENTINEL SET main auth-user blind auth-pass p") == "OK"
+    await_reason(group, a, "cannot log in to the primary")
+    assert group.sentinel.ask("SENTINEL REMOVE main") == "OK"
+    await_reason(group, a, "does not monitor")
+    assert a.ask("CONFIG SET sentinel-auth-pass typo") == "OK"
+    await_reason(group, a, "rejects sentinel-auth-pass")

@@ -181,6 +181,8 @@ class Elections:
         votes = {at: one for at, one in zip(queries.sentinels, answers, strict=True) if one}
         if survey is not self._survey:
             return
+        survey.faults |= {address: one.fault for address, one in votes.items()}
+        votes = {address: one for address, one in votes.items() if one.id}
         survey.sentinels |= {address: one.problem for address, one in votes.items()}
         survey.down_after_ms |= {at: x.down_after_ms for at, x in votes.items() if x.down_after_ms}
         if votes:

@@ -33,6 +33,7 @@ class Survey:
     run_id: str  # this server's run ID
     servers: dict[Address, Fields] = field(default_factory=dict)  # each server's INFO
     sentinels: dict[Address, str] = field(default_factory=dict)  # each one's `Votes.problem`
+    faults: dict[Address, str] = field(default_factory=dict)  # each sentinel's `Votes.fault`
     sentinels_known: int = 0  # the highest count of sentinels that any sentinel reports
     # Replicas that act as members, but are not in sentinel-servers (see voters.py).
     strangers: list[Address] = field(default_factory=list)
@@ -43,7 +44,7 @@ class Survey:
     def keep_only(self, listed: Collection[Address]) -> None:
         """Forget the servers and sentinels that have been replaced."""
         self.foreigners.intersection_update(listed)
-        for replies in self.servers, self.sentinels, self.down_after_ms:
+        for replies in self.servers, self.sentinels, self.faults, self.down_after_ms:
             for address in replies.keys() - listed:
                 del replies[address]
 
@@ -103,6 +104,8 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
         return reason
     sentinels, servers = (endpoints_of(settings[f"sentinel-{x}"]) for x in ("addresses", "servers"))
     for address in sentinels:
+        if fault := survey.faults.get(address):
+            return f"sentinel {_name(address)} {fault}"
         if address not in survey.sentinels:
             return f"sentinel {_name(address)} has not answered yet"
     if survey.foreigners:
@@ -125,6 +128,9 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
             return f"{_name(address)} has stopped replicating: see its master_link_error"
         if info.get("role") == "slave" and info.get("member_id") in primaries:
             return f"{_name(address)} has a copy of the primary's volume, and has not synced yet"
+    has_writable = any(info.get("slave_read_only") == "0" for info in survey.others.values())
+    if has_writable or not settings["replica-read-only"]:
+        return "replica-read-only is no, so an election can promote a replica with other data"
     # An election waits for the old primary's lease, but no longer than down-after-milliseconds.
     ballots = filter(None, map(ballot_in, survey.others.values()))
     lease_ms = max((settings["sync-replicas-timeout"], *(one.lease_ms for one in ballots)))

@@ -31,12 +31,13 @@ class LoginError(QueryError):
 class Votes(NamedTuple):
     """One sentinel's report: its latest election epoch, and whether it can lead an election."""
 
-    id: str
+    id: str  # "" if it has refused the query
     epoch: int = 0  # the epoch of its latest vote, or its config epoch if that is higher
     sentinels: int = 0  # how many sentinels it knows, including itself
     problem: str = ""  # why it cannot lead an election, or "" if it can
     config_epoch: int = 0  # the epoch of the latest failover that it knows to have succeeded
     down_after_ms: int | None = None
+    fault: str = ""  # like `problem`, but an ordinary failover would not work either
 
 
 class Queries:
@@ -74,11 +75,17 @@ class Queries:
     async def votes(self, sentinel: Address) -> Votes | None:
         questions = [(word, self._config["sentinel-group"]) for word in ("LEADER-EPOCH", "MASTER")]
         try:
-            id, (epoch, count, problem, *_), flat = await self._ask(sentinel, ("MYID",), *questions)
+            id, report, flat = await self._ask(sentinel, ("MYID",), *questions)
+            epoch, count, problem, *rest = report
             group = _pairs(flat)
             settings = int(group["config-epoch"]), int(group["down-after-milliseconds"])
-            return Votes(str(id), int(epoch), int(count), str(problem), *settings)
+            fault = str(rest[0]) if rest else ""  # 0.4.0 reports none
+            return Votes(str(id), int(epoch), int(count), str(problem), *settings, fault)
+        except LoginError:
+            return Votes("", fault="rejects sentinel-auth-pass")
         except QueryError as error:
+            if str(error).startswith("ERR No such master"):
+                return Votes("", fault="does not monitor this group")
             if str(error).lower().startswith("err unknown"):
                 return Votes(str(sentinel), problem="is Redis's, Valkey's or an older version")
             if str(error).startswith("NOPERM"):

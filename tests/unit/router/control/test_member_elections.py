@@ -199,3 +199,21 @@ def test_members_that_differ_in_databases(others, is_active, priority):
     assert reason is None if is_active else "databases instead of 16" in reason
     assert member.elections.is_binding
     assert member.elections._ballot(Status()).priority == priority
+
+
+def test_the_guarantee_is_inactive_while_a_replica_is_writable():
+    member = Member()
+    member.config.values["replica-read-only"] = False
+    assert "replica-read-only" in member.survey()
+    member.config.values["replica-read-only"] = True
+    member.infos[SERVERS[2]]["slave_read_only"] = "0"
+    assert "replica-read-only" in member.survey()
+    assert member.elections.is_binding
+
+
+def test_a_sentinel_that_refuses_the_query_is_reported_but_has_no_vote():
+    member = Member(stored_epoch=0)
+    member.votes[SENTINELS[1]] = Votes("", fault="refuses")
+    assert member.survey() == "sentinel sentinel:2 refuses"
+    assert member.elections.is_binding
+    assert not member.would_follow(1)
