@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -14,6 +15,7 @@ from router.config import Config
 from router.config.endpoints import endpoints_of
 from router.control.group.membership.decision import Address, Fields, View, info_fields
 from sessions.net.tls_context import TlsError, outgoing_context
+from sessions.net.tls_reload import file_versions
 
 TIMEOUT_SECONDS: Final = 3.0
 REPLY_BYTES_MAX: Final = 1 << 20
@@ -55,6 +57,7 @@ class Queries:
         self._resolve = resolve
         self.reply_bytes_max = REPLY_BYTES_MAX
         self.errors: dict[Address, str] = {}  # the errors of the last `views` call, by sentinel
+        self._tls: tuple[object, ssl.SSLContext] | None = None  # with what it was built from
 
     @property
     def sentinels(self) -> list[Address]:
@@ -197,8 +200,16 @@ class Queries:
                 raise LoginError if str(reply).startswith("NOAUTH") else reply
         return replies[len(login) :]
 
+    def _tls_context(self) -> ssl.SSLContext:
+        """Return the context, rebuilt only if its directives or files changed. Raises TlsError."""
+        values = self._config.values
+        source = [x for name, x in values.items() if name.startswith("tls-")], file_versions(values)
+        if self._tls is None or self._tls[0] != source:
+            self._tls = source, outgoing_context(values)
+        return self._tls[1]
+
     async def _exchange(self, address: Address, commands: Sequence[Sequence[str]]) -> list[Any]:
-        tls = outgoing_context(self._config.values) if self._config["tls-replication"] else None
+        tls = self._tls_context() if self._config["tls-replication"] else None
         source = self._config["bind-source-addr"]
         source = source and await self._resolve(source)
         reader, writer = await asyncio.open_connection(

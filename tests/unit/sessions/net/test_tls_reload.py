@@ -8,6 +8,7 @@ import shutil
 import pytest
 
 from router.config import Config
+from router.control.group.membership.queries import Queries
 from sessions.net.tls_context import TlsError, outgoing_context, server_context
 from sessions.net.tls_reload import RETRY_TICKS, CertificateWatcher
 from tests.support.certificates import HAS_OPENSSL, certificates, mount_secret
@@ -90,3 +91,15 @@ def test_outgoing_connections_survive_a_half_written_pair(settings, tmp_path):
         outgoing_context(settings | {"tls-protocols": "TLSv1.3"})
     shutil.copy(certificates().second_key, tmp_path / "tls.key")
     assert outgoing_context(settings) is not before
+
+
+def test_a_groups_queries_reuse_their_context_until_something_changes(settings, tmp_path):
+    config = Config()
+    config.values |= settings
+    context = Queries(config, "", None)._tls_context
+    first = context()
+    assert context() is first
+    mount_secret(tmp_path, "second")
+    assert (second := context()) is not first
+    config.values["tls-protocols"] = "TLSv1.3"
+    assert context() is not second
