@@ -252,13 +252,29 @@ class Shutdown:
         flags = self._config.show(DIRECTIVES[number]).split()
         self._tasks.spawn(self._begin_for_signal(number, flags))
 
+    async def _leave_group(
+        self, hand_over: Callable[[], Awaitable[None]], flags: Collection[str]
+    ) -> None:
+        """Hand over, and wait for the AOF after a full sync, which the handover itself can cause.
+
+        Without that AOF the shutdown is refused, and a supervisor sends SIGTERM only once.
+        """
+        deadline = time.monotonic() + self._config["handover-timeout"]
+        await hand_over()
+        while time.monotonic() < deadline:
+            if self._rewriter.has_base or "force" in flags:
+                return
+            await asyncio.sleep(POLL_SECONDS)
+
     async def _begin_for_signal(self, number: signal.Signals, flags: Collection[str]) -> None:
         self._signalled = True
         try:
             if number is signal.SIGTERM and self._hand_over is not None:
                 self._on_leaving(True)
                 if self._handing_over is None or self._handing_over.done():
-                    self._handing_over = asyncio.ensure_future(self._hand_over())
+                    self._handing_over = asyncio.ensure_future(
+                        self._leave_group(self._hand_over, flags)
+                    )
                 await self._handing_over
             await self.begin(flags)
         except ShutdownRefused:

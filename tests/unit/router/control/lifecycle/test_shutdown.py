@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -125,5 +126,25 @@ def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None
         assert isinstance(first, ShutdownRefused) is crashes
         assert second is None
         assert shutdown.begun.is_set()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("timeout", "exits"), [(60, True), (0, False)])
+def test_sigterm_outlasts_the_full_sync_that_its_handover_causes(timeout, exits):
+    config = MagicMock(show=lambda name: "default")
+    config.__getitem__.side_effect = {**CONFIG, "handover-timeout": timeout}.get
+    rewriter = Mock(has_base=True, is_complete=AsyncMock(return_value=True))
+
+    async def hand_over():
+        rewriter.has_base = False
+        if exits:
+            asyncio.get_running_loop().call_later(0.05, setattr, rewriter, "has_base", True)
+
+    async def scenario():
+        shutdown = Shutdown(config, Mock(), rewriter, no_replicas(), Mock(), Mock(), hand_over)
+        shutdown.signalled(signal.SIGTERM)
+        await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+        assert shutdown.begun.is_set() == exits
 
     asyncio.run(scenario())
