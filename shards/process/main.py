@@ -19,6 +19,7 @@ from actors.ipc.messages import is_a
 from actors.ipc.vitals import FIRST_SHARD
 from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
+from lua.runaways import Runaways
 from persistence.files import layout
 from persistence.files.disk_watch import watch_disk
 from persistence.rdb.loading import restore_libraries
@@ -111,6 +112,7 @@ class ShardProcess:
         self.monitor = Monitor(boot.page.next_slow_id)
         self.loop = uvloop.new_event_loop()
         self.scheduler = Scheduler(self.loop, self.executor)
+        self.scripts.runaways = Runaways(self.loop.call_soon)
         self.sampling = Sampling(self.loop, self.runner)
         self.values = dict(config)  # the values of all directives
         self.appendonly = AppendOnly(

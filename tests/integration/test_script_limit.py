@@ -232,6 +232,17 @@ def test_the_scripts_around_a_runaway_one_succeed(server, client, place):
     assert client.call("LLEN", A) == b":4\r\n"
 
 
+def test_queued_calls_of_a_runaway_script_get_less_and_less_time(client):
+    client.call("CONFIG", "SET", "script-time-limit", 300)
+    bad, good = (("EVAL", WRITE + rest, 1, A) for rest in (FOREVER, cpu_loop(0.002)))
+    cuts = ["", "", *(f", cut to {ms} ms after repeated stops" for ms in (30, 3, 1, 1))]
+    errors = [stopped(bad[1], f"exceeded script-time-limit (300 ms{cut})") for cut in cuts]
+    reply = client.pipeline([("MULTI",), *[bad] * 6, good, ("EXEC",)])[-1]
+    assert reply == b"*7\r\n%b$-1\r\n" % b"".join(errors)
+    assert client.call("LLEN", A) == b":1\r\n"
+    assert client.call(*bad) == errors[0]
+
+
 @pytest.mark.parametrize("place", PLACES)
 def test_a_connection_can_lift_the_limit(client, place):
     client.call("CONFIG", "SET", "busy-reply-threshold", 10)

@@ -21,6 +21,7 @@ from operator import truediv
 from typing import Final
 
 from lua.hosted import HostedScripts
+from lua.runaways import Runaways
 from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.knobs import knob
@@ -267,6 +268,9 @@ class ScriptHost:
         scripts.busy_ms = int(shards.settings.get("busy-reply-threshold", 0))
         limit_ms = int(shards.settings.get("script-time-limit", 0))
         scripts.limit_ms = 0 if shards.session.no_script_limit else limit_ms
+        script = group[0][1]
+        if scripts.limit_ms and shards.runaways is not None:
+            scripts.limit_ms = shards.runaways.limit_ms(script, limit_ms)
         scripts.calls_all = bool(shards.settings.get("disable-deny-scripts", False))
         scripts.refused_writes = self.refused_writes
         scripts.refused_data = self.refused_data
@@ -277,6 +281,10 @@ class ScriptHost:
             else:
                 group = [[args[0], source, *args[2:]] for args in group]
             return Attempt(shards, log, scripts).run(command, group, profile.habits)
+        except ScriptStopped as stopped:
+            shards.runaways = shards.runaways or Runaways()
+            stopped.reply = shards.runaways.note_stop(script, limit_ms, stopped.reply)
+            raise
         except LockConflict:
             note_conflict(shards, profile)
             raise

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Final, TypeVar
 
+from lua.runaways import Runaways
 from protocol.commands import Command, F, Response, allows_rollback, is_reversible
 from protocol.instants import LOCK_WAIT_MS_MAX, instant_us
 from protocol.merges import merge
@@ -73,6 +74,7 @@ class Shards(Caller):
         # For a blocking command, the args to retry it with if it finds no data.
         self.retry_args: list[bytes] | None = None
         self.in_script = False
+        self.runaways: Runaways | None = None  # once a script has been stopped
         self.may_guess = True  # whether the replies to a script's calls may be guessed
         self.sequence = 0  # the last SHARDIS.PART number; these order writes for replicas
         self.executed_ns = 0  # execution time in shards and scripts, or 0 if unknown

@@ -151,6 +151,7 @@ cdef class ShardScripts(Caller):
     cdef bytes reversible               # by command id
     # For a rerun of their EXEC: {address of the command: (error, ticks)} of stopped scripts.
     cdef readonly dict stopped
+    cdef public object runaways         # a Runaways; None without an event loop
     cdef public bint is_hosted          # a script in a worker called the running command
     cdef bint is_full                   # memory was above maxmemory when it began
     cdef Call inner                     # what the script calls
@@ -611,17 +612,24 @@ cdef class ShardScripts(Caller):
             self.figures = page_shard(page, index)
 
 
+cdef inline bytes script_of(const Call *outer):
+    return outer.argv.args[1].data[:outer.argv.args[1].length]
+
+
 cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
     """Apply script-time-limit. An exempt script keeps its undo log, for SCRIPT KILL ROLLBACK."""
     cdef Store *store = scripts.runner.shard.store
+    cdef int64_t limit_ms = scripts.limit_ms
     scripts.is_undoable = scripts.may_move
     scripts.why_not_undoable = "it has no undo log"
-    if likely(scripts.limit_ms == 0) or store.replaying:
+    if likely(limit_ms == 0) or store.replaying:
         return
     scripts.is_undoable |= not is_tentative(store)
     scripts.kept_before = store.kept.bytes
     if not outer.flags & RUN_UNLIMITED:
-        scripts.deadline_ns = clock_ns(CLOCK_MONOTONIC) + scripts.limit_ms * 1_000_000
+        if scripts.runaways is not None and scripts.runaways.stops:
+            limit_ms = scripts.runaways.limit_ms(script_of(outer), limit_ms)
+        scripts.deadline_ns = clock_ns(CLOCK_MONOTONIC) + limit_ms * 1_000_000
 
 
 cdef inline int begin_undo(ShardScripts scripts) except -1:
@@ -662,6 +670,9 @@ cdef bint settle_stop(ShardScripts scripts, const Call *outer, bint in_block, ui
     if scripts.held is not None:
         scripts.held.write()
         scripts.held = None
+    if scripts.runaways is not None:
+        scripts.stop_error = scripts.runaways.note_stop(
+            script_of(outer), scripts.limit_ms, scripts.stop_error)
     cdef bytes message = scripts.report_stop()
     if in_block:
         scripts.stopped[<size_t>outer.argv.raw] = message, elapsed
