@@ -461,7 +461,7 @@ def scripts(facts: Facts) -> Iterator[Finding]:
         yield risk(
             "Clients run scripts, and a runaway script would block the server indefinitely.",
             "Set script-time-limit above your slowest script, and below busy-reply-threshold and "
-            "any failover timeout.",
+            "a fifth of any failover timeout.",
         )
 
 
