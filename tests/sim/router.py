@@ -147,7 +147,7 @@ class SimSupervisor:
         self.plan = SimpleNamespace(
             slots=world.topology().slots,
             shards=len(world.shards),
-            page=SimpleNamespace(shard=self.figure),
+            page=SimpleNamespace(total=lambda name: 0, shard=self.figure),
             passage=world.passage,
             aof_board=AofBoard(),
         )

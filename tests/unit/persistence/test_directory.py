@@ -225,10 +225,8 @@ def test_no_change_reaches_another_hard_link(tmp_path, change, result):
 @pytest.mark.parametrize("url", ["gs://x/y", "me@host:backups"])
 def test_a_url_is_not_taken_for_a_directory(tmp_path, monkeypatch, words, url):
     monkeypatch.chdir(tmp_path)
-    for module in ("backup", "files"):
-        monkeypatch.setattr(
-            f"shardctl.storage.{module}.Client", lambda target: pytest.fail("connected")
-        )
+    for module in ("backup.command", "storage.files"):
+        monkeypatch.setattr(f"shardctl.{module}.Client", lambda target: pytest.fail("connected"))
     result = run(*words, url)
     assert result.exit_code == 2
     assert "not a local path" in result.stderr
