@@ -149,6 +149,8 @@ cdef class Zone:
             else:
                 break
         memcpy(copy, block, size)
+        if usable < sizeof(void *):     # no room for its link; glibc has no such blocks
+            block = pool_resize(pool, block, sizeof(void *))
         hold(self, pool, block)
         return copy
 
