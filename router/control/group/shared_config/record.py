@@ -16,6 +16,7 @@ from router.control.group.shared_config.ledger import Entries, is_valid_key, par
 
 FORMAT: Final = 1
 MODE: Final = 0o600
+OLD_ACL_FILES_MAX: Final = 1000
 
 View = dict[str, str]
 """The users and settings in a server's config and ACL files, by ledger key (see ledger.py).
@@ -42,6 +43,11 @@ class Record:
     as_of: int = 0  # the ledger's highest timestamp when `current` last changed
     edited_at: int = 0  # the timestamp for the edits that are not shared yet; 0 without any
     checksum: str = ""  # in the config file, as last loaded or written
+    old_acl_files: Sequence[str] = ()  # fingerprints of replaced ACL files, oldest first
+
+    def note_old_acl_file(self, fingerprint: str) -> None:
+        others = (one for one in self.old_acl_files if one != fingerprint)
+        self.old_acl_files = [*others, fingerprint][-OLD_ACL_FILES_MAX:]
 
     def encode(self, entries: str) -> str:
         """Return the record as JSON, with `entries`, which is JSON already, as its entries."""
@@ -70,6 +76,8 @@ class Record:
                 match fields:  # 0.4.0 lacks these
                     case {"edited_at": int(edited_at), "checksum": str(checksum)}:
                         record.edited_at, record.checksum = edited_at, checksum
+                if isinstance(old := fields.get("old_acl_files"), list):
+                    record.old_acl_files = list(map(str, old))
                 return record
         raise ValueError("unexpected contents")
 

@@ -69,7 +69,7 @@ class SharedState:
 
     The files also differ from the stored record if either was restored from an older copy. So an
     edit is dated to the record's last change, and loses to whatever the group has changed since.
-    And a config file that is just as some CONFIG REWRITE left it has no edits.
+    And a file that is just as some CONFIG REWRITE or ACL SAVE left it has no edits.
     """
 
     def __init__(
@@ -91,10 +91,11 @@ class SharedState:
         self._original = stored.at_start if stored and is_rewritten else self._files
         self._note_original_users(stored.at_start if stored and acl.is_file_saved else self._files)
         as_of = stored.as_of if stored else WEAK
-        self.record = stored if stored and self._edits else self._new_record(as_of)
+        self.record = stored if stored and self._edits else self._new_record(as_of, stored)
         if self._edits:
             self.record.edited_at = self.record.edited_at or self.ledger.highest + 1
         self.revocations = 0  # how many changes on this server may have invalidated a login
+        self._replaced_save = ""  # the fingerprint of a saved ACL file that may be overwritten now
         self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
         self._adopted: Entries = {}
@@ -109,9 +110,10 @@ class SharedState:
 
     # The config and ACL files
 
-    def _new_record(self, as_of: int) -> Record:
-        monitors = monitors_of(self._config)
-        return Record(monitors, {}, self._original, self._files, None, as_of, 0, self._checksum)
+    def _new_record(self, as_of: int, last: Record | None) -> Record:
+        record = Record(monitors_of(self._config), {}, self._original, self._files, None, as_of)
+        record.checksum, record.old_acl_files = self._checksum, last.old_acl_files if last else ()
+        return record
 
     def _users_in_files(self) -> set[str]:
         return set(users.by_user([*self._files.items(), *self.record.at_start.items()]))
@@ -130,12 +132,21 @@ class SharedState:
     def _checksum_of(self, view: View) -> str:
         return fingerprint({key: x for key, x in view.items() if not self._is_in_acl_file(key)})
 
+    def _acl_fingerprint(self, view: View) -> str:
+        return fingerprint({key: x for key, x in view.items() if self._is_in_acl_file(key)})
+
     def _find_edits(self, stored: Record, is_rewritten: bool) -> set[str]:
         # With the checksum that the record knows, an earlier edit may have been reverted.
         is_untouched = stored.checksum != self._checksum == self._checksum_of(self._files)
+        found, last = map(self._acl_fingerprint, (self._files, stored.current))
+        is_old_acl = self._acl.is_file_saved and found != last and found in stored.old_acl_files
+        if is_old_acl:
+            logger.warning("The ACL file equals an earlier ACL SAVE, so the group's users apply")
+            stored.note_old_acl_file(last)
 
         def is_edited(key: str) -> bool:
-            if not (is_acl := self._is_in_acl_file(key)) and is_untouched:
+            is_acl = self._is_in_acl_file(key)
+            if is_old_acl if is_acl else is_untouched:
                 return False
             # Unless CONFIG REWRITE or ACL SAVE produced the file, a deployment tool may have
             # restored its original contents. That does not count as an edit.
@@ -219,7 +230,7 @@ class SharedState:
         self._end_edits()
 
     def _end_edits(self) -> None:
-        self._edits, self.record = set(), self._new_record(self.ledger.highest)
+        self._edits, self.record = set(), self._new_record(self.ledger.highest, self.record)
         self._refresh()
 
     def begin_writing(self) -> None:
@@ -232,6 +243,7 @@ class SharedState:
         if self._edits:  # edits that cannot be shared stay local to this member
             self._end_edits()
         self.record.writing = self._running_view()
+        self._replaced_save = self._acl_fingerprint(self._files) if self._acl.is_file_saved else ""
 
     def _running_view(self) -> View:
         values = {name: self._config.requested(name) for name in scopes.SHARED}
@@ -248,6 +260,9 @@ class SharedState:
         Call this after CONFIG REWRITE, ACL SAVE or ACL LOAD, even if the command failed.
         """
         self._files = self.record.current = self._file_view()
+        if self._replaced_save not in ("", self._acl_fingerprint(self._files)):
+            self.record.note_old_acl_file(self._replaced_save)
+        self._replaced_save = ""
         self.record.writing, self.record.as_of, self._view = None, self.ledger.highest, None
         if not self._acl.is_file_saved:
             self._note_original_users(self._files)

@@ -175,6 +175,23 @@ def test_a_redeployed_acl_file_rolls_nothing_back(pair, edit, restarts):
     assert (b.accepts("new", "n"), b.accepts("extra", "e")) == (True, bool(edit))
 
 
+@pytest.mark.parametrize("order", [[0], [1], [0, 2], [1, 0, 1]])
+def test_a_restored_acl_save_rolls_nothing_back(pair, order):
+    a, b = pair
+    copies = []
+    for command in "flushdb", "keys", "debug":
+        a.state.begin_writing()
+        asyncio.run(a.acl.save_file())
+        a.state.note_files()
+        copies.append(Path("a.acl").read_text())
+        a.set_user("app", f"-{command}")
+    expected = a.acl.users[b"app"].definition()
+    for index in order:
+        restart(a, copies[index])
+        meet(a, b)
+        assert [one.acl.users[b"app"].definition() for one in pair] == 2 * [expected]
+
+
 @pytest.mark.parametrize("text", [APP + "user new on >n", APP.replace("@all", "@all -flushall")])
 def test_acl_load_refuses_a_file_that_has_missed_a_change(pair, text):
     for one in pair:
@@ -205,7 +222,7 @@ def test_the_record_of_an_older_release_opens():
     a = Member("a")
     a.set("hz", "30")
     fields = json.loads(a.state.encode())
-    del fields["edited_at"], fields["checksum"]
+    del fields["edited_at"], fields["checksum"], fields["old_acl_files"]
     assert Record.decode(json.dumps(fields).encode()).entries == a.state.ledger.entries
 
 
