@@ -74,7 +74,7 @@ class Record:
     # The last recorded position of the AOF. None if the AOF is off: an RDB file has its own offset.
     checkpoint: Position | None = None
     files: Sizes = field(default_factory=dict)  # the AOF's file sizes at the checkpoint
-    monitors: Sequence[str] = ()  # "GROUP at ADDRESS" for each sentinel; identifies the group
+    monitors: Sequence[str] = ()  # "GROUP at ADDRESS" for each sentinel and server
     led: int = 0  # the last epoch in which this member was the primary
     boot: str = ""  # the machine's boot ID during epoch `led`, or "" if the AOF was off
     fsynced: bool = False  # whether every write was fsynced during epoch `led`

@@ -27,6 +27,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.group.membership.decision import named_primary, position_in
 from router.control.group.membership.position import PENDING, Position, Record, Sizes
 from router.control.group.membership.queries import Queries
+from router.control.group.shared_config.state import monitors_of
 from router.control.replication.role import Replication
 
 TICK_SECONDS: Final = 0.2
@@ -88,8 +89,7 @@ class Tracker:
 
     @property
     def _monitors(self) -> tuple[str, ...]:
-        sentinels = self._config["sentinel-addresses"].lower().split()
-        return tuple(f"{self._config['sentinel-group']} at {one}" for one in sentinels)
+        return tuple(monitors_of(self._config))
 
     @property
     def led(self) -> int:

@@ -92,7 +92,7 @@ MALFORMED: Final = b"ERR Invalid request"
 
 
 class ForeignRecord(Exception):
-    """Starting would overwrite what may be the last copy of the group's users and settings."""
+    """Starting would overwrite what may be the last copy of a group's users or positions."""
 
 
 @dataclass(slots=True)
@@ -121,7 +121,7 @@ class Sharing:
 
     def __init__(self, config: Config, acl: Acl) -> None:
         self._config = config
-        self._former_monitors = ""  # those of an ignored record that has users or settings
+        self._former_monitors = ""  # those of an ignored record whose loss would matter
         stored = self._read()
         self._had_record = stored is not None
         text = _config_text(config)
@@ -166,7 +166,7 @@ class Sharing:
             self.peers.cancel()
             if self._former_monitors and not any(one.answered for one in self.peers.others):
                 raise ForeignRecord(
-                    f"{self._path} has the users and settings of {self._former_monitors}, and no "
+                    f"{self._path} belongs to the group {self._former_monitors}, and no "
                     "other member answers. If this group has changed its name or addresses, change "
                     f"them in that file and in {MEMBER_FILE} too. Otherwise, delete both files"
                 )
@@ -701,7 +701,8 @@ class Sharing:
             return None
         if set(monitors_of(self._config)).isdisjoint(stored.monitors):
             logger.warning("Ignoring %s: it belongs to another group", self._path)
-            if any(key.startswith((USER, SETTING)) for key in stored.entries):
+            has_position = self._path.with_name(MEMBER_FILE).exists()
+            if has_position or any(key.startswith((USER, SETTING)) for key in stored.entries):
                 self._former_monitors = ", ".join(stored.monitors)
             return None
         return stored

@@ -22,7 +22,7 @@ async def opened(directory, group="main", sentinels="a:1 b:1"):
     The server has loaded a snapshot whose replication position is the constant `STORED`.
     """
     config = {"sentinel-group": group, "sentinel-addresses": sentinels, "dir": str(directory)}
-    config |= {"appenddirname": "aof", "appendfilename": "a.aof"}
+    config |= {"appenddirname": "aof", "appendfilename": "a.aof", "sentinel-servers": "a:2 b:2"}
     replication = SimpleNamespace(damaged="", loaded_at=STORED)
     rewriter = SimpleNamespace(is_on=False, place=SimpleNamespace(path=directory, is_loaded=False))
     tracker = Tracker(config, replication, rewriter, None, lambda: None)
@@ -49,6 +49,11 @@ def directory(tmp_path):
 def test_a_volume_from_another_group_has_no_position(directory, group, sentinels, position):
     for _ in range(2):  # the first start rewrites the file
         assert asyncio.run(opened(directory, group, sentinels)).position == position
+
+
+def test_the_position_survives_a_move_of_all_sentinels(directory):
+    asyncio.run(opened(directory))
+    assert asyncio.run(opened(directory, sentinels="c:1 d:1")).position == STORED
 
 
 @pytest.mark.parametrize(("replid", "position"), [("old", STORED), ("new", None)])

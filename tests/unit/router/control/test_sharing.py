@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from persistence.files.layout import SHARED_FILE
+from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
 from router.acl.users import Acl
 from router.command_line import read_command_line
@@ -324,6 +324,19 @@ def test_a_group_that_has_moved_does_not_overwrite_its_record(monkeypatch, chang
         asyncio.run(one.sharing.open(is_upgrade=False))
     assert sharing.CONFIG_DISK.run.called == has_peer
     assert "set hz" not in one.state.ledger.entries
+
+
+@pytest.mark.parametrize("has_position", [False, True])
+def test_a_group_that_has_moved_does_not_drop_its_positions(monkeypatch, has_position):
+    Path(SHARED_FILE).write_text(Member({}, 1).state.encode())
+    if has_position:
+        Path(MEMBER_FILE).touch()
+    one = Member({}, 1, FILE.replace("0.1:", "0.2:"))
+    monkeypatch.setattr(sharing, "Queries", lambda *_: one)
+    monkeypatch.setattr(sharing, "apply_diagnosis", list)
+    with pytest.raises(sharing.ForeignRecord) if has_position else contextlib.nullcontext():
+        asyncio.run(one.sharing.open(is_upgrade=False))
+    assert sharing.CONFIG_DISK.run.called != has_position
 
 
 @pytest.mark.parametrize("damage", ["", "[" * 10**5, {"user x": ""}, {"set hz": 1}], ids=type)
