@@ -258,7 +258,6 @@ class Assembly(Components):
         core, moves, resizer = self.core, self.moves, self.resizer
         self.regrouping = Regrouping(*core, self.startup.place, self.shutdown.begun)
         obstacles = Obstacles(
-            self.config,
             self.supervisor,
             self.scheduler,
             self.saver,
@@ -270,7 +269,6 @@ class Assembly(Components):
             self.replication,
             self.resync,
             self.failover,
-            self.regrouping,
         )
         self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, obstacles)
         self.users = UserChanges(self.supervisor, self.sharing)

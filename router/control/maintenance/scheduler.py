@@ -30,34 +30,41 @@ class Resource(Enum):
 class Operation(Enum):
     """A maintenance operation, such as a save or an AOF rewrite.
 
-    Each value is a tuple: a description, followed by the resources that the operation locks.
+    Each value is a tuple: a unique status text, followed by the resources that it locks.
     """
 
-    RESTART = "restart some processes", Resource.PROCESSES
-    UPGRADE = "upgrade, until the data is on disk", Resource.PROCESSES
-    SET_PRIMARY_PORT = "open or close primary-port", Resource.PROCESSES
-    CONFIGURE = "CONFIG SET, reload certificates, or start a resize", Resource.CONFIG
-    REGROUP = "change the key groups", Resource.NEW_SHARDS
-    ADD_SHARD = "add an empty shard", Resource.NEW_SHARDS, Resource.DATASET
-    REMOVE_SHARD = "remove an empty shard", Resource.DATASET
-    MOVE_SLOTS = "move one batch of slots", Resource.DATASET
-    COMPACT = "release the memory of moved keys, which a snapshot would pin", Resource.DATASET
-    SAVE = "save a snapshot", Resource.DATASET
-    SAVE_FLUSHED = "save the empty dataset after FLUSHALL", Resource.DATASET
-    REWRITE = "rewrite the AOF", Resource.DATASET
-    BACK_UP = "back up the AOF", Resource.DATASET
-    RELOAD = "DEBUG RELOAD or LOADAOF", Resource.DATASET
-    SEND_SYNC = "send a snapshot to replicas", Resource.DATASET
-    LOAD_SYNC = "load the primary's snapshot", Resource.DATASET
-    CHANGE_SLOTS = "change or store the slot map, or move an open slot's keys", Resource.SLOT_MAP
+    RESTART = "a restart is in progress", Resource.PROCESSES  # of some processes
+    UPGRADE = "an upgrade is in progress", Resource.PROCESSES  # until the data is on disk
+    SET_PRIMARY_PORT = "primary-port is being opened or closed", Resource.PROCESSES
+    # CONFIG SET, reloading certificates, or the start of a resize.
+    CONFIGURE = "the configuration is being changed", Resource.CONFIG
+    REGROUP = "the key groups are being changed", Resource.NEW_SHARDS
+    ADD_SHARD = "an empty shard is being added", Resource.NEW_SHARDS, Resource.DATASET
+    REMOVE_SHARD = "an empty shard is being removed", Resource.DATASET
+    MOVE_SLOTS = "slots are being moved", Resource.DATASET  # one batch
+    # A snapshot would pin that memory.
+    COMPACT = "the memory of moved keys is being released", Resource.DATASET
+    SAVE = "a save is in progress", Resource.DATASET
+    SAVE_FLUSHED = "the empty dataset is being saved after FLUSHALL", Resource.DATASET
+    REWRITE = "the AOF is being rewritten", Resource.DATASET
+    BACK_UP = "the AOF is being backed up", Resource.DATASET
+    RELOAD = "DEBUG RELOAD or LOADAOF is in progress", Resource.DATASET
+    SEND_SYNC = "a replica is syncing", Resource.DATASET
+    LOAD_SYNC = "the primary's snapshot is loading", Resource.DATASET
+    # Also storing the map, and moving an open slot's keys.
+    CHANGE_SLOTS = "the slot map is being changed", Resource.SLOT_MAP
     # These are only steps of the operations above.
-    CHECK_AOF = "wait for a complete AOF before an upgrade", Resource.DATASET
-    SWITCH_GROUPS = "store new key groups, and switch the shard to them", Resource.DATASET
-    RELOAD_SHARD = "replace a shard's process, which reloads its keys", Resource.DATASET
-    PAUSE_SHARD = "pause the commands of a restarting shard", Resource.SLOT_MAP
-    LINK_AOF = "link the AOF and its slot map into a backup", Resource.SLOT_MAP
-    MOVE_AOF = "move the AOF to another directory", Resource.SLOT_MAP, Resource.AOF_FILES
-    COMMIT_AOF = "mark new AOF files as pending or valid", Resource.AOF_FILES
+    CHECK_AOF = "an upgrade is waiting for a complete AOF", Resource.DATASET
+    SWITCH_GROUPS = "new key groups are being stored and applied", Resource.DATASET
+    RELOAD_SHARD = "a shard's new process is loading its keys", Resource.DATASET
+    PAUSE_SHARD = "a restarting shard's commands are paused", Resource.SLOT_MAP
+    LINK_AOF = "the AOF and its slot map are being linked into a backup", Resource.SLOT_MAP
+    MOVE_AOF = "the AOF is moving to another directory", Resource.SLOT_MAP, Resource.AOF_FILES
+    COMMIT_AOF = "new AOF files are being marked as pending or valid", Resource.AOF_FILES
+
+    @property
+    def status(self) -> str:
+        return str(self.value[0])
 
     @property
     def needs(self) -> tuple[Resource, ...]:
@@ -74,6 +81,12 @@ class Scheduler:
 
     def in_use(self, resource: Resource) -> bool:
         return self._locks[resource].locked()
+
+    def conflict(self, operation: Operation) -> str | None:
+        """Return the status of a running operation that `operation` would wait for, or None."""
+        needs = set(operation.needs)
+        running = (one for one in Operation if one in self.running)
+        return next((one.status for one in running if needs.intersection(one.needs)), None)
 
     async def wait_for(self, resource: Resource) -> None:
         """Wait until the operations that hold `resource`, or are queued for it, have finished.

@@ -128,7 +128,9 @@ class Reshaper:
         problem = self.hindrance()
         self._is_resizing = True
         try:
-            problem = problem or await self._obstacles.shortage(count)
+            added = max(count - self.shards, 0)
+            problem = problem or await self._moves.limits.shortage(added)
+            problem = problem or await self._moves.disk.shortage(added)
             if problem:
                 await self._postpone("postponed", count, problem)
             elif problem := await self._resize(count, reason):

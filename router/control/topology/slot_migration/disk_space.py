@@ -42,6 +42,20 @@ class DiskSpace:
     _place: AofLocation
     _used: int = 0  # the dataset's memory before the batch, without its copies
 
+    async def shortage(self, added: int) -> str | None:
+        """Return why a whole resize that adds `added` shards may not fit on the disk, or None."""
+        used = self._supervisor.plan.page.total("used_memory")
+        # Moved keys are appended to their new shard's AOF, and a sharded snapshot is stored twice.
+        needed = 2 * used + added * SHARD_DISK_BYTES if self._config["appendonly"] else 0
+        needed += 2 * used if added and self._config["save"] else 0
+        if not needed:
+            return None
+        try:
+            usage = await DATA_DISK.run(shutil.disk_usage, self._place.base)
+        except OSError:
+            return "the data directory is unavailable"
+        return "there is not enough free disk space" if usage.free < needed else None
+
     async def require(self, size: int) -> None:
         """Raise Refused unless the AOF may grow by `size` bytes."""
         self._used = self._supervisor.plan.page.total("used_memory")

@@ -50,9 +50,11 @@ def test_every_pair_of_operations():
     async def overlap(first, second):
         scheduler = Scheduler()
         async with scheduler.run(first):
+            conflict = scheduler.conflict(second)
             other = asyncio.create_task(scheduler.begin(second))
             await asyncio.sleep(0)
             overlaps = other.done()
+            assert conflict == (None if overlaps else first.status)
         await other
         assert scheduler.running == {second}
         scheduler.end(second)
