@@ -157,6 +157,13 @@ def document_keys(items: bytes) -> Iterator[bytes]:
             yield key
 
 
+def _oldest_first(keys: dict[tuple[int, bytes], None]) -> Iterator[tuple[int, bytes]]:
+    """Yield the oldest of `keys`, which may change between steps, but must not be empty."""
+    while True:
+        # A new iterator skips over every deleted entry, so one per key would take quadratic time.
+        yield from filter(keys.__contains__, list(islice(keys, WEIGHED_MAX)))
+
+
 class Place:
     """A stand-in for a command context, with only the keyspace and the database number.
 
@@ -290,6 +297,7 @@ class Leaving:
         yield from self._list_local_ttls()
         self.listed = True
         locked = 0  # consecutive large keys skipped because they are locked
+        oldest = _oldest_first(changes.keys)
         while True:
             commands = self.following.take()
             if commands is not None:
@@ -302,7 +310,7 @@ class Leaving:
                 locked = 0
                 yield False
                 continue
-            database, key = next(iter(changes.keys))
+            database, key = next(oldest)
             del changes.keys[database, key]
             self._add_local_ttl(database, key)
             if self.cargo.add_key(database, key):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from itertools import cycle
 from typing import Any, Final
@@ -40,7 +41,14 @@ LOCKED_BYTES_MAX: Final = 4 << 20
 
 A hot key may never be unlocked while clients are running.
 """
+ROUND_SECONDS: Final = 0.25
+ROUND_GAIN_MIN: Final = 0.05
+"""Each round of recopying must reduce the changed keys by this share."""
 EMPTIED: Final = "a database was flushed or swapped"
+
+
+class Outrun(Exception):
+    """Clients change a batch's keys faster than they are copied, so it needs fewer slots."""
 
 
 def _require_small_pieces(found: dict[str, Any]) -> None:
@@ -67,6 +75,22 @@ class Copier:
 
     def __init__(self, holds: SlotPauses) -> None:
         self._holds = holds
+
+    async def catch_up(
+        self, job: Job, giver: Child, taker: Child, slots: list[int], seconds: float
+    ) -> int:
+        """Like `copy`, but raise Outrun if it gains nothing on writes that span all of `slots`."""
+        if len(slots) > 1 and not (job.is_optional or job.bytes_per_second):
+            before, left = math.inf, await self.copy(job, giver, taker, 0)
+            while job.state == "moving" and left > REMAINING_BYTES_MAX:
+                if len(await ask(giver, {"op": "slots-left"})) < len(slots):
+                    break  # a few large values, which a smaller batch would not help
+                if left > before * (1 - ROUND_GAIN_MIN):
+                    raise Outrun
+                before, left = left, await self.copy(job, giver, taker, ROUND_SECONDS)
+            else:
+                return left
+        return await self.copy(job, giver, taker, seconds)
 
     async def copy(
         self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True

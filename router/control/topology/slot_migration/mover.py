@@ -55,7 +55,7 @@ from router.control.topology.retry import (
     delays,
     insist,
 )
-from router.control.topology.slot_migration.copier import Copier
+from router.control.topology.slot_migration.copier import Copier, Outrun
 from router.control.topology.slot_migration.cutover import Cutover
 from router.control.topology.slot_migration.disk_space import DiskSpace
 from router.control.topology.slot_migration.limits import (
@@ -297,6 +297,7 @@ class SlotMover:
         return [slot for slot in job.slots if owners[slot] != job.target]
 
     async def _move(self, job: Job) -> None:
+        slots_max = self._slots_max
         while job.state == "moving":
             owners = self.owners
             job.slots = self._left(job)
@@ -310,11 +311,15 @@ class SlotMover:
                 raise Refused(job.immovable[job.slots[0]] + more)
             source = owners[movable[0]]
             slots = [slot for slot in movable if owners[slot] == source]
-            count = min(await self._batch(job, source, slots), self._slots_max)
+            count = min(await self._batch(job, source, slots), slots_max, len(slots))
             try:
                 await self._move_batch(job, source, slots[:count])
             except Immovable as error:
                 job.immovable.update(dict.fromkeys(error.slots, str(error)))
+            except Outrun:
+                slots_max = max(count // 4, 1)
+            else:
+                slots_max = min(slots_max + slots_max // 8 + 1, self._slots_max)
 
     @property
     def _slots_max(self) -> int:
@@ -421,7 +426,7 @@ class SlotMover:
             await ask(
                 giver, LeaveSlots(op="slots-leave", slots=slots, keys=job.keys_at_once, piece=piece)
             )
-            left = await self._copier.copy(job, giver, taker, COPY_SECONDS_MAX)
+            left = await self._copier.catch_up(job, giver, taker, slots, COPY_SECONDS_MAX)
             if job.is_automatic and job.state == "moving" and left > HOT_BYTES_MAX:
                 raise _too_hot(await ask(giver, {"op": "slots-left"}), slots)
             optional = delays(OPTIONAL_FLIPS_MAX, OPTIONAL_RETRY_SECONDS)

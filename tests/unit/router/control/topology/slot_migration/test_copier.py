@@ -1,8 +1,10 @@
 """How a slot migration retries locked keys, and yields to clients."""
 
 import asyncio
+from contextlib import nullcontext
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -57,3 +59,28 @@ def test_a_busy_source_gets_short_rests_except_in_an_automatic_merge(
     asyncio.run(copy(job, SimpleNamespace(leaving=is_merge), None, 3600))
     longest = copier.REST_FACTOR * copier.WORK_SECONDS_MAX
     assert rests == ([] if is_automatic and is_merge else [longest] * 2)
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "slots", "hot", "options", "is_outrun"),
+    [
+        ([9, 8, 7.9], 4, 4, {}, True),
+        ([1, 2], 4, 4, {}, True),
+        ([9, 8, 7.5, 0.2], 4, 4, {}, False),
+        ([0.2], 4, 4, {}, False),
+        ([9, 9], 4, 3, {}, False),
+        ([9], 1, 1, {}, False),
+        ([9], 4, 4, {"is_optional": True}, False),
+        ([9], 4, 4, {"bytes_per_second": 1}, False),
+    ],
+)
+def test_a_copy_gives_up_only_if_a_smaller_batch_would_catch_up(
+    monkeypatch, megabytes, slots, hot, options, is_outrun
+):
+    left = [int(one * 2**20) for one in megabytes]
+    monkeypatch.setattr(copier, "ask", AsyncMock(return_value=list(range(hot))))
+    one, job = copier.Copier(None), Job(1, list(range(slots)), 1, slots, "moving", **options)
+    one.copy = AsyncMock(side_effect=left)
+    with pytest.raises(copier.Outrun) if is_outrun else nullcontext():
+        assert asyncio.run(one.catch_up(job, None, None, job.slots, 10)) == left[-1]
+    assert one.copy.await_count == len(left)

@@ -192,3 +192,23 @@ def test_discarded_copies_do_not_count_as_moved_keys(monkeypatch: pytest.MonkeyP
     with pytest.raises(MoveError):
         asyncio.run(wishes._try(job, 0, [0]))
     assert (wishes.reads, job.keys) == (4, 7)
+
+
+@pytest.mark.parametrize("load", ["everywhere", "one slot"])
+def test_batches_shrink_until_the_copy_outpaces_the_writes_and_then_grow(load):
+    moves, owners, batches = Idle(), [0] * SLOTS, []
+    moves._config["databases"] = 16
+    moves.ownership = SimpleNamespace(owners=owners)
+    moves._batch = AsyncMock(return_value=SLOTS)
+
+    async def move_batch(job, source, slots):
+        batches.append(slots)
+        if len(slots) > (300 if load == "everywhere" else 1 if 700 in slots else SLOTS):
+            raise copier.Outrun
+        owners[slots[0] : slots[-1] + 1] = [1] * len(slots)
+
+    moves._move_batch = move_batch
+    job = Job(1, list(range(8192)), 1, 8192, "moving")
+    asyncio.run(moves._move(job))
+    assert (job.state, sum(owners)) == ("done", 8192)
+    assert len(batches) < 80
