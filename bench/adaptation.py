@@ -197,8 +197,8 @@ def main() -> int:
     add = parser.add_argument
     add("--ballast", type=int, default=1000, help="unrelated keys in another database")
     add("--tick-ms", type=int, default=1000, help="below 1000, the policy runs faster")
-    add("--seconds", type=float, default=0.5, help="of each measurement")
-    add("--rounds", type=int, default=3)
+    add("--seconds", type=float, default=0.2, help="of each measurement")
+    add("--rounds", type=int, default=7)
     add("--cases", help="workload names, separated by commas")
     add("--workloads", action="append", help="a file with WORKLOADS = {name: (depth, commands)}")
     add("--generator", type=Path, help="a program to use instead of scripted_load.c")

@@ -162,7 +162,8 @@ def drive_script(
     Return [operations, elapsed seconds, p50 latency in ms, p99 latency in ms, ...].
     """
     script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
-    arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))
+    optional = [pipelines] if pipelines else []
+    arguments = map(str, (server.port, clients, depth, seconds, keys, *optional))
     pipe = subprocess.PIPE
     with subprocess.Popen(
         [*prefix, generator, *arguments], stdin=pipe, stdout=pipe, stderr=pipe, text=True
