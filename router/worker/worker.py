@@ -36,6 +36,7 @@ from protocol.errors import STUCK
 from protocol.scan_pages import reset_scan_stats, scan_stats
 from protocol.settings.replica_mode import enforced_maxmemory
 from protocol.slots import key_slot
+from protocol.strategies import FanOut
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
 from router.worker import node
@@ -522,16 +523,17 @@ class Worker(Host):
     def _load(self) -> tuple[float, ...]:
         """Return the counters from which `shards auto` computes this worker's part of the load."""
         counts, batching = self.dispatcher.counts, self.batcher.stats
-        times = ((self.table[name.upper()], one[1]) for name, one in counts.by_command().items())
-        work_us = sum(us for command, us in times if command.is_independent)
+        used = [(self.table[name.upper()], *one[:2]) for name, one in counts.by_command().items()]
+        work_us = sum(us for command, _, us in used if command.is_independent)
+        fan_outs = sum(calls for command, calls, _ in used if isinstance(command.cross, FanOut))
         coordination_ns = self.coordination_ns + self.linked_appends.elapsed_ns
         return (
             counts.commands,
             work_us,
             working_seconds(self.fused_loop),
             coordination_ns / 1e9 + batching["batch_us"] / 1e6,
-            batching["dependent"] + self.linked_appends.count,
-            self.coordinator.commands,
+            batching["dependent"] + self.linked_appends.count + self.pipeline_waits,
+            self.coordinator.commands + fan_outs,
         )
 
     def traffic(self) -> tuple[int, int]:

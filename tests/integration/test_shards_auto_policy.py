@@ -5,6 +5,8 @@ The policy is the real one, except that its thresholds are lowered.
 
 from itertools import count
 
+import pytest
+
 from shardctl.common.client import Client, Target
 from shardctl.diagnosis.doctor import examine
 from tests.support.patience import attempts, until
@@ -112,6 +114,26 @@ def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypat
         client.call("CONFIG", "SET", "shards", "auto")
         found = run_until(server, publish, lambda found: found["shards"] == 1)
         assert "depend on several shards" in found["reason"]
+
+
+@pytest.mark.parametrize(
+    ("commands", "reason"),
+    [
+        ([(name, f"q:{n}", 1) for n in range(100) for name in ("LPUSH", "BLPOP")], "depend on"),
+        ([("SET", "k", 1), ("DBSIZE",)] * 100, "span shards"),
+    ],
+    ids=["blocking", "fan-out"],
+)
+def test_shards_merge_for_costs_without_multi_key_commands(
+    own_server, monkeypatch, commands, reason
+):
+    monkeypatch.setenv("SHARDIS_KNOBS", EAGER)
+    server = own_server(shards=0, workers=1)
+    with server.client(60) as client:
+        reshape(server, 2)
+        client.call("CONFIG", "SET", "shards", "auto")
+        found = run_until(server, lambda: client.pipeline(commands), lambda x: x["shards"] == 1)
+        assert reason in found["reason"]
 
 
 def test_a_resize_that_keeps_failing_is_abandoned_and_reported(own_server):

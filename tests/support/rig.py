@@ -109,6 +109,7 @@ class Rig:
         self.dispatcher.batch_bytes_kept_max = 0  # send on every tick; never delay a batch
         self.dispatcher.host = self
         self.script_homes: dict[int, Any] = {}
+        self.pipeline_waits = 0
         self.confinement = Confinement(TABLE)
         self.reactor = Reactor(self.dispatcher, lambda connection, peer: (1, "", ""))
         self.barriers: list[tuple[Any, Command, list[bytes]]] = []

@@ -130,6 +130,9 @@ cdef bint may_follow_script(WorkerState worker, Session session, const CommandSp
     cdef int32_t shard = route(worker, session, spec, raw, 0, &header)
     if unlikely(shard == KEYLESS):
         shard = route_keyless(worker, session, spec, raw)
+    if 0 <= shard != session.script_shard and (
+            worker.run_shard >= 0 or not ring_is_empty(&session.ring)):
+        worker.host.pipeline_waits += 1
     return (
         shard == session.script_shard and not spec.renamed
         and not exceeds(worker.scan.length, BULK_BYTES)
