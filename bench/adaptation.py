@@ -5,7 +5,8 @@
 Every workload follows every other. The first one matters only through the directory that it
 leaves, so workloads that leave the same shard count and key groups share a column. One more column
 starts from a forced split, as an earlier release may have left it. A cell has the CPU time per
-operation and the throughput, as ratios to `--shards 1`, 30 ticks after the change of load.
+operation and the throughput, as ratios to `--shards 1`, 30 ticks after the change of load. A
+resize that is still running then is awaited, and the cell says how late it ended.
 
 Exits with 1 if a cell costs over 1.5 times as much without a higher throughput.
 """
@@ -36,6 +37,7 @@ from protocol import knobs
 from shardctl.common.client import Client, Target
 
 ADAPT_TICKS: Final = 30
+TRIAL_TICKS: Final = 10
 COST_MAX: Final = 1.5
 CLIENTS: Final = 50
 KEYS: Final = 100_000
@@ -117,12 +119,10 @@ class Matrix:
         """Let `server` adapt. Return whether it meets the target, and the cell's text."""
         with application(server) as drive:
             drive(ADAPT_TICKS * self.options.tick_ms / 1000)
-            began = time.monotonic()
-            while shape_of(server)["resizing"]:
-                drive(0.2)
-            late = time.monotonic() - began
+            seconds = self.finish_resizing(server, drive)
+            late = f", {seconds:.0f} s late" * (seconds >= 1)
             if shape_of(server)["shards"] == 1:  # nothing to compare but noise
-                return True, f"1 shard{f', {late:.0f} s late' * (late >= 1)}"
+                return True, f"1 shard{late}"
             call(single := self.single, ("FLUSHDB", "SYNC"))
             with application(single) as drive_single:
                 drive_single(self.options.seconds)
@@ -131,8 +131,18 @@ class Matrix:
                     for _ in range(self.options.rounds)
                 ]
         cost, rate = (median(ours[at] / one[at] for ours, one in pairs) for at in (0, 1))
-        text = f"{cost:.2f}, {rate:.2f} ({shape_of(server)['shards']} shards)"
+        text = f"{cost:.2f}, {rate:.2f} ({shape_of(server)['shards']} shards{late})"
         return cost <= COST_MAX or rate > 1, text
+
+    def finish_resizing(self, server: Server, drive: Drive) -> float:
+        """Wait for a resize, and for the merge if its trial fails. Return the seconds taken."""
+        began = ended = time.monotonic()
+        while shape_of(server)["resizing"]:
+            drive(0.2)
+            ended = time.monotonic()
+            if (shape := shape_of(server))["shards"] > 1 and not shape["resizing"]:
+                drive(TRIAL_TICKS * self.options.tick_ms / 1000)
+        return ended - began
 
     def measure(self, server: Server, drive: Drive) -> tuple[float, float]:
         """Return the CPU time per operation, and the number of operations."""
