@@ -133,8 +133,11 @@ class Advisor:
         stay = Advice(load.shards, "", policy.MERGE_OUTLOOK)
         if policy.is_light(load):
             return stay
-        if policy.cross_shard_cost(load) and (before := self.history.baseline_for(load)):
-            return _undo(before, load) if is_worse(before, load) else stay
+        if before := self.history.baseline_for(load):
+            if policy.cross_shard_cost(load):
+                return _undo(before, load) if is_worse(before, load) else stay
+            if policy.has_spare_shards(self.machine, load):  # until this load peaks again
+                return stay
         return policy.advise_several(self.machine, load)
 
     def _held(self, shards: int, now: float) -> Advice:

@@ -2,8 +2,8 @@
 
 More shards use more CPUs, but requests that span shards cost extra. So a server splits only when
 its shard is the bottleneck and a CPU is idle. A forecast from sampled requests can veto the split,
-and trial.py judges it afterwards. The shards merge again if many requests span them, and one shard
-could do the work.
+and trial.py judges it afterwards. The shards merge again if one could do the work, and either many
+requests span them or the workers have become the limit.
 
 All functions here are pure; advisor.py keeps the state.
 """
@@ -51,6 +51,9 @@ SPANNING_COMMANDS_MAX: Final = 0.25
 CPU_PER_WORK_MIN: Final = 1.5
 """With less CPU time for each second of work, one shard could not be much cheaper."""
 MERGE_WORK_MAX: Final = 0.9
+BUSY_WORKER_TIME: Final = 0.5
+SPARE_SHARE_MAX: Final = 1 / 3
+"""Unneeded shards may take this share of a busy server's CPU time, as a merge would save less."""
 
 MERGE_OUTLOOK: Final = "It merges if many requests span shards and one shard can take the load"
 
@@ -158,6 +161,12 @@ def cross_shard_cost(load: Load) -> str:
     return ""
 
 
+def has_spare_shards(machine: Machine, load: Load) -> bool:
+    """Whether the workers are the limit, and the shards only make their batches smaller."""
+    is_busy = load.worker_time >= BUSY_WORKER_TIME * machine.workers
+    return is_busy and SPARE_SHARE_MAX * load.cpu_time < load.shard_time < SATURATED_PERCENT / 100
+
+
 def advise_several(machine: Machine, load: Load) -> Advice:
     """Advise a server with several shards, and more than a light load, on their number."""
     shards = load.shards
@@ -166,6 +175,8 @@ def advise_several(machine: Machine, load: Load) -> Advice:
             return Advice(1, f"{cost}, and one shard can take the load", "")
         remedy = "'shardctl doctor' names the keys that need a hash tag or a key group"
         return Advice(shards, f"{cost}, but one shard could not take the load", remedy)
+    if has_spare_shards(machine, load):
+        return Advice(1, "the workers are the limit, and one shard can take the load", "")
     if shards > machine.shards_max:
         return Advice(machine.shards_max, f"there are only {machine.cpus} CPUs", MERGE_OUTLOOK)
     if (limit := usable_shards(machine, load)) > shards:

@@ -71,6 +71,14 @@ def test_a_split_that_pays_is_kept_through_quiet_times():
     assert server.changes == [(SPLIT_TICKS, 11)]
 
 
+@pytest.mark.parametrize(("commands", "shards"), [(50_000, 2), (200_000, 1)])
+def test_the_load_that_needed_a_split_keeps_it_off_peak(commands, shards):
+    history = History(Load(1, 80_000, 0.6, 0.8, 0.7), Load(2, 100_000, 0.8, 1.1, 0.8))
+    advisor, load = Advisor(Machine(2, 1, 2), history), Load(2, commands, 0.4, 0.6, 0.5)
+    advice = [advisor.step(load, None, None, now, may_learn=False) for now in range(10)]
+    assert advice[-1].shards == shards
+
+
 def test_a_failed_trial_is_undone_and_remembered_across_restarts():
     server = Server()
     server.run(SPLIT_TICKS, BUSY)

@@ -137,6 +137,25 @@ def test_costly_cross_shard_requests_merge_if_one_shard_can_take_the_load(change
     assert advise_several(LARGE, replace(PLAIN, **change)).shards == shards
 
 
+@pytest.mark.parametrize(
+    ("workers", "worker_time", "shard_time", "shards"),
+    [
+        (1, 0.50, 0.5, 1),
+        (1, 0.49, 0.5, 2),
+        (2, 0.80, 0.5, 2),
+        (1, 0.80, 0.41, 1),
+        (1, 0.80, 0.39, 2),
+        (1, 0.80, 0.69, 1),
+        (1, 0.80, 0.70, 2),
+    ],
+)
+def test_unneeded_shards_merge_if_they_burden_a_busy_server(
+    workers, worker_time, shard_time, shards
+):
+    load = replace(PLAIN, shards=2, work=0.2, shard_time=shard_time, worker_time=worker_time)
+    assert advise_several(Machine(2, workers, 2), load).shards == shards
+
+
 def test_the_next_split_drops_a_rule_that_gathers_the_keys():
     groups = NO_GROUPS.with_learned([Rule(b"k:", 1), Rule(b"q:", 1)])
     advice = advise_split(LARGE, BUSY, sample(cache()), groups, may_learn=True)
