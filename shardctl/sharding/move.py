@@ -129,6 +129,13 @@ def jobs(client: Client) -> list[Job]:
     return found
 
 
+def await_queued(client: Client) -> None:
+    """Wait for the moves that are running or queued now. Ctrl-C does not cancel them."""
+    if ids := [job["id"] for job in jobs(client) if job["state"] in UNFINISHED]:
+        click.echo("Waiting for earlier moves; see 'shardctl moves'", err=True)
+        _watch(client, lambda: (ids, True), quiet=True)
+
+
 def is_auto(client: Client) -> bool:
     """Return whether the server chooses its shard count itself (`shards auto`)."""
     with contextlib.suppress(ServerError):  # an ACL may allow SHARDIS MOVE but not SHARDS

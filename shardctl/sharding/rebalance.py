@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +20,7 @@ from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import is_node
 from shardctl.common.options import print_json, refuse, server_command
 from shardctl.common.status import Status, parse_fields, parse_info, take_status
-from shardctl.sharding.move import pace, pace_options, report, run
+from shardctl.sharding.move import await_queued, pace, pace_options, report, run
 from shardctl.sharding.node_moves import Mover, Primaries, count_keys
 
 THRESHOLD_PERCENT: Final = 5.0
@@ -57,6 +58,8 @@ def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
     for text in texts:
         shard, _, weight = text.partition("=")
         try:
+            if int(shard) < 0 or not math.isfinite(float(weight)):
+                raise ValueError(text)
             weights[int(shard)] = max(float(weight), 0.0)
         except (ValueError, IndexError):
             raise click.BadParameter(
@@ -237,6 +240,8 @@ def rebalance(
                 report(Mover(primaries, max_rate, pipeline).run(plan.moves, quiet=as_json), as_json)
         return
     with Client(target) as client:
+        if not dry_run:
+            await_queued(client)  # they would invalidate the plan
         plan = take_plan(client, by, weights, threshold)
         if not approved(plan):
             return

@@ -20,6 +20,7 @@ class Job:
     total: int
     state: str = "waiting"  # "moving", "done", "cancelled", "failed"
     error: str = ""
+    in_place: list[int] = field(default_factory=list)  # requested slots that the target already had
     bytes_per_second: int = 0  # the rate limit; 0: unlimited
     keys_at_once: int = 0  # approximate keys per step; 0: as many as fit
     step_bytes: int = 0  # bytes that the target can store in one short step; 0: unknown

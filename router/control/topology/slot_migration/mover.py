@@ -188,9 +188,10 @@ class SlotMover:
         if len(self._waiting) >= WAITING_MAX:
             raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
         owners = self.owners
+        in_place = [slot for slot in wanted if owners[slot] == target]
         wanted = [slot for slot in wanted if owners[slot] != target]
         self._count += 1
-        job = Job(self._count, wanted, target, len(wanted))
+        job = Job(self._count, wanted, target, len(wanted), in_place=in_place)
         job.bytes_per_second, job.keys_at_once = bytes_per_second, keys_at_once
         job.is_forced = is_forced
         ended = [job for job in self.jobs if job.has_ended.is_set()]
@@ -264,6 +265,7 @@ class SlotMover:
             if job.state == "waiting":
                 job.state = "moving"
                 job.started = time.monotonic()
+                self._add_displaced(job)
                 try:
                     await self._move(job)
                 except MoveError as error:
@@ -290,6 +292,13 @@ class SlotMover:
                     *(job.total, job.keys, job.target, job.ended - job.started),
                     job.longest_pause * 1000,
                 )
+
+    def _add_displaced(self, job: Job) -> None:
+        """Add the requested slots that earlier jobs took from the target while `job` was queued."""
+        owners, is_open = self.owners, self.ownership.is_open
+        taken = [slot for slot in job.in_place if owners[slot] != job.target and not is_open(slot)]
+        job.slots, job.in_place = sorted(job.slots + taken), []
+        job.total += len(taken)
 
     def _left(self, job: Job) -> list[int]:
         """Return the job's slots that its target does not own yet."""

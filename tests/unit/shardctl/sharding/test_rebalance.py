@@ -85,6 +85,7 @@ def test_ops_are_operations(monkeypatch: pytest.MonkeyPatch) -> None:
         shape={}, slots=[{"first": 0, "last": SLOTS - 1, "shard": 0}], shards=[{}]
     )
     monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
+    monkeypatch.setattr(rebalance, "await_queued", lambda client: None)
     monkeypatch.setattr(rebalance, "take_status", lambda client: status)
     monkeypatch.setattr(rebalance, "is_node", lambda client: False)
     monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [1.0] * SLOTS)
@@ -167,3 +168,24 @@ def test_the_plan_is_reported(
     monkeypatch.setattr(rebalance, "is_node", lambda client: False)
     monkeypatch.setattr(rebalance, "take_loads", lambda client, by: loads)
     assert shown in CliRunner().invoke(rebalance.rebalance, ["--dry-run", *options]).output
+
+
+@pytest.mark.parametrize("text", ["0=nan", "0=inf", "-1=0"])
+def test_a_meaningless_weight_is_refused(text: str) -> None:
+    with pytest.raises(click.BadParameter):
+        parse_weights([text], 2)
+
+
+def test_planning_waits_for_earlier_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    states = ["done", "moving", "waiting"]
+    job = dict.fromkeys(("id", "target", "slots", "slots_moved", "keys", "bytes", "seconds"), 1)
+    job["pause_ms_max"] = 0
+
+    def take_plan(*_: object) -> Any:
+        assert not states
+        return make_plan([0], [1.0], [1.0])
+
+    monkeypatch.setattr("shardctl.sharding.move.jobs", lambda _: [job | {"state": states.pop()}])
+    monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
+    monkeypatch.setattr(rebalance, "take_plan", take_plan)
+    assert CliRunner().invoke(rebalance.rebalance, ["--yes"]).exit_code == 0
