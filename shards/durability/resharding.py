@@ -44,6 +44,7 @@ from shards.durability.log_loading import LogLoading, read_manifest, take_over_o
 from shards.execution.batch.replay import run_part
 from shards.execution.call.runner import Runner
 from shards.keyspace.keyspace import Keyspace
+from shards.memory.heap import trim_memory
 from shards.migration.moving import ALL_SLOTS
 from shards.modules.definitions import restore_definitions
 
@@ -205,6 +206,7 @@ class Resharding:
             self._runner.keyspace.flush(database)
         # Drop the functions and search indexes too. The next AOF creates them again.
         restore_definitions(self._runner.context, [], b"FLUSH")
+        trim_memory()  # other shards are about to load these keys
 
     def _drop_foreign(self, old: int) -> int:
         slots = read_slot_map(self._directory)

@@ -11,6 +11,7 @@ from actors.system.process_stats import resident_bytes
 from tests.integration.test_growing import resized, state
 from tests.integration.test_memory_limit import MIB, counted, info, limit
 from tests.integration.test_resident_memory import without_asan
+from tests.support.durable import LOGGED, ours, started
 from tests.support.moving import PATIENCE_SECONDS, move
 from tests.support.patience import until
 from tests.support.shardctl import shardctl
@@ -139,3 +140,14 @@ def test_keys_of_many_databases_move(own_server):
         resized(server, 2)
         assert client.call("DEBUG", "DIGEST") == digest
         assert sum(json.loads(client.call("SHARDIS", "SLOT-KEYS").split(b"\r\n")[1])) == 1000
+
+
+@without_asan
+@pytest.mark.usefixtures("ours_only")
+def test_converting_the_aof_returns_the_memory_of_other_shards_keys(tmp_path):
+    with started(ours(tmp_path, *LOGGED, workers=1)) as server, server.client() as client:
+        client.pipeline(("SETRANGE", f"key:{n}", 8000, "x") for n in range(8000))
+    with started(ours(tmp_path, *LOGGED, shards=2, workers=1)) as server, server.client() as client:
+        lines = (client.call("INFO", "everything").split(b"shard%d:" % n)[1] for n in range(2))
+        first, second = (resident_bytes(int(one.split(b"pid=")[1].split(b",")[0])) for one in lines)
+        assert first - second < counted(client) / 4
