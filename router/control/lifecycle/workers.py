@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from actors.system.memory_advice import PROCESS_BYTES
 from router.common.log import logger
 from router.config import set_failed
 from router.config.sizing import default_workers
 from router.control.supervisor.supervisor import StartError, Supervisor
+from router.control.topology.slot_migration.limits import spare_memory
 
 LEAVE_SECONDS_MAX: Final = 60.0
 """A worker that is being removed disconnects its remaining clients after this long."""
@@ -23,7 +25,7 @@ def check_worker_count(
     """Validate the io-workers value in `changes`, and replace 0 with the default count.
 
     The default depends on the machine, and on whether `shards auto` is on (`auto`). Raises SetError
-    if the count would change inside a transaction (`in_exec`).
+    if the count would change inside a transaction (`in_exec`), or the new workers would not fit.
     """
     if "io-workers" not in changes:
         return
@@ -31,6 +33,9 @@ def check_worker_count(
     if in_exec and changes["io-workers"] != len(supervisor.workers):
         # The change would wait for commands in flight, including this EXEC.
         raise set_failed("io-workers", "can't be changed inside a transaction")
+    needed = (changes["io-workers"] - len(supervisor.workers)) * PROCESS_BYTES
+    if needed > 0 and needed > spare_memory():
+        raise set_failed("io-workers", f"the new workers need {needed >> 20} MB of free memory")
 
 
 async def resize_workers(supervisor: Supervisor, count: int) -> None:
