@@ -66,14 +66,21 @@ def key_groups(
                 f"{status['directory']}, but only {human(status['bytes_free'])} is free. Free "
                 "some space, or use --force."
             )
-        _store(client, wanted)
-    if wanted != active and status["can_restart"] and not next_start:
+        restarts = wanted != active and status["can_restart"] and not next_start
+        if restarts and status.get("memory_free", 0) < status.get("memory_needed", 0):
+            refuse(
+                f"Restarting in place may need {human(status['memory_needed'])} of memory, but "
+                f"only {human(status['memory_free'])} is free. Raise the memory limit, or use "
+                "--next-start."
+            )
+        _store(client, status, before, wanted)
+    if restarts:
         outcome = _restart(target, grace)
         if outcome["state"] == "interrupted":
             refuse(f"The restart failed: {outcome['error']}. Check 'shardctl key-groups'.")
         with Client(target) as client:
             if outcome["state"] == "failed":
-                _store(client, before)
+                _store(client, status, wanted, before)
                 refuse(f"The restart failed: {outcome['error']}. The key groups are unchanged.")
             status = _status(client)
         active, wanted = _groups(status)
@@ -130,8 +137,10 @@ def _await_regrouping(client: Client) -> dict[str, Any]:
     return status
 
 
-def _store(client: Client, groups: KeyGroups) -> None:
-    client.call("SHARDIS", "SET-KEY-GROUPS", *groups.words())
+def _store(client: Client, status: dict[str, Any], old: KeyGroups, new: KeyGroups) -> None:
+    """Replace the stored rules. Raises ServerError if they are no longer `old`."""
+    condition = ["IF-STORED", f"={old.encode()}"] if status.get("can_compare") else []
+    client.call("SHARDIS", "SET-KEY-GROUPS", *condition, *new.words())
 
 
 def _restart(target: Target, grace: int) -> dict[str, Any]:

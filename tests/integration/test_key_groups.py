@@ -297,3 +297,16 @@ def test_a_failed_restart_leaves_no_conversion_half_done(tmp_path: Path, left: s
         check(server, DATA)
         assert rules_of(server) == "bull: 2"
         assert not list(directory.glob("reshard*"))
+
+
+@pytest.mark.parametrize(
+    ("seen", "problem"),
+    [({"memory_free": 0}, "--next-start"), ({"next": "none"}, "another client")],
+)
+def test_a_change_needs_memory_and_current_rules(shardis, monkeypatch, seen, problem) -> None:
+    status, seen = key_groups._status, seen | {"can_regroup": False}
+    monkeypatch.setattr(key_groups, "_status", lambda client: status(client) | seen)
+    done = CliRunner().invoke(key_groups.key_groups, ["add", "a:", "1", "-p", str(shardis.port)])
+    assert done.exit_code
+    assert problem in done.output
+    assert as_json(shardis, "key-groups")["next_start"] == [{"prefix": "bull:", "colons": 2}]

@@ -17,6 +17,7 @@ from typing import Final
 
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
+from actors.system.memory_advice import SAVE_BYTES
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
 from protocol.commands import F
@@ -40,8 +41,11 @@ from router.control.commands.shardis import DATA
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
+from router.control.topology.slot_migration.limits import spare_memory
 
 REGROUP_ARGUMENTS_MAX: Final = 4
+ROUTER_BYTES: Final = 64 << 20
+"""The memory of the second router, which runs beside the server during a restart in place."""
 AOF_RESERVE_BYTES: Final = 8 << 20
 """The disk space that each shard preallocates for a new AOF."""
 
@@ -76,9 +80,12 @@ async def shardis_key_groups(
             "directory": str(directory),
             "bytes_needed": needed,
             "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
+            "memory_needed": ROUTER_BYTES + min(used, SAVE_BYTES * len(supervisor.shards)),
+            "memory_free": max(spare_memory(), 0),
             "can_restart": not _is_container_command() and "-" not in sys.argv,
             "learned": KeyGroups.of(active_groups().learned).encode(),
             "can_regroup": len(supervisor.shards) == 1,
+            "can_compare": True,
             "regrouping": is_regrouping,
             "error": regrouping.error,
         }
@@ -93,17 +100,25 @@ async def shardis_set_key_groups(
 ) -> None:
     """Save new key groups, which take effect at the server's next start.
 
-    A key group is a rule that gives an implied hash tag to keys with a certain prefix.
+    A key group is a rule that gives an implied hash tag to keys with a certain prefix. shardctl
+    puts `IF-STORED =<encoded rules>` first, so that it cannot overwrite a concurrent change.
     """
+    words, expected = [text_of(word) for word in call.args[2:]], None
     with _as_command_error():
-        groups = KeyGroups.from_words([text_of(word) for word in call.args[2:]])
+        if words[0] == "IF-STORED" and words[1:] and words[1].startswith("="):  # never a valid rule
+            words, expected = words[2:], KeyGroups.decode(words[1][1:])
+        groups = KeyGroups.from_words(words)
     if groups and config["cluster-enabled"]:
         raise _error(IN_CLUSTER_MODE)
-    if regrouping.is_active:
-        raise _error(regrouping.refusal())
     _require_permission(config, acl, call.caller)
     with _as_command_error():
-        await _store(config, regrouping, groups.marked(active_groups().learned), is_pending=True)
+        async with regrouping.storing:
+            if expected is not None and expected != await DATA_DISK.run(_next_groups, config):
+                raise _error("another client has changed the key groups; check them and try again")
+            if regrouping.is_active:
+                raise _error(regrouping.refusal())
+            groups = groups.marked(active_groups().learned)
+            await _store(config, regrouping, groups, is_pending=True)
     call.reply.ok()
 
 

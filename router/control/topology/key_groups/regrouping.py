@@ -67,6 +67,7 @@ class Regrouping:
         self._task: asyncio.Task[None] | None = None
         self.error = ""  # why the last change failed
         self.has_pending = False  # the operator has stored other rules for the next start
+        self.storing = asyncio.Lock()  # held while those rules are compared and replaced
 
     @property
     def is_active(self) -> bool:
