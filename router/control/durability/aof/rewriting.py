@@ -33,6 +33,7 @@ from typing import Final, ParamSpec
 
 from actors.ipc.control import ControlFailure
 from actors.ipc.messages import AofRenamed, LinkAof, SyncAof, ToChild
+from actors.system.container import free_memory_bytes
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
@@ -72,6 +73,8 @@ FAILURES_IN_A_ROW: Final = 3
 DELAY_MINUTES_MAX: Final = 60
 START_SECONDS_MAX: Final = 30.0
 """How long to wait for a scheduled rewrite to start. Once started, it may take any time."""
+MOVED_SHARE_MIN: Final = 1 / 16
+"""Slot moves cause a rewrite only once this share of the data has moved."""
 BACKUPS: Final = "backups"
 """The subdirectory of `dir` that holds AOF backups."""
 UNFINISHED: Final = "temp-"
@@ -115,6 +118,7 @@ class Rewriter:
         self._has_stale_aof = False  # an old AOF may still need its own copy of the slot map
         self._switched = 0  # incremented to invalidate a running rewrite
         self._wait_until = 0.0
+        self._moved_bytes = 0  # of keys that are still in their previous shard's AOF
 
     def settle(self) -> bool:
         """Prepare the AOF at startup, and return whether to load it.
@@ -347,6 +351,7 @@ class Rewriter:
     ) -> None:
         """Wait for the shards' new AOF base files, commit them, and record the rewrite's result."""
         began = self.started or time.monotonic()
+        moved_bytes = self._moved_bytes
         counts = False  # whether some shards may have committed the new base
         try:
             outcomes = await self.barrier.ask_all({"op": "saved"})
@@ -383,6 +388,7 @@ class Rewriter:
                 "%s. Backups cannot be restored to a time before this slot migration", error
             )
         logger.info("Background AOF rewrite finished successfully")
+        self._moved_bytes -= moved_bytes
         if switched == self._switched:
             self.has_base = True
             self.is_whole.set()
@@ -635,16 +641,35 @@ class Rewriter:
                 continue
             waits = self.failures and time.monotonic() < self._wait_until
             before = self._switched, self.rewrites
-            if not ((self.scheduled and not waits) or await self._has_grown()):
-                continue
-            await self._scheduler.begin(Operation.REWRITE)  # waits for a slot migration's batch
-            is_ready = all(shard.ready for shard in self._supervisor.shards)
-            is_outdated = before != (self._switched, self.rewrites)
-            if self._scheduler.is_ending or not is_ready or is_outdated:
-                self._scheduler.end(Operation.REWRITE)
-                continue
-            with contextlib.suppress(SaveError):
-                await self._begin()
+            if (self.scheduled and not waits) or self._outgrows_memory() or await self._has_grown():
+                await self._begin_unless_outdated(before)
+
+    async def _begin_unless_outdated(self, before: tuple[int, int]) -> None:
+        await self._scheduler.begin(Operation.REWRITE)  # waits for a slot migration's batch
+        is_ready = all(shard.ready for shard in self._supervisor.shards)
+        is_outdated = before != (self._switched, self.rewrites)
+        if self._scheduler.is_ending or not is_ready or is_outdated:
+            self._scheduler.end(Operation.REWRITE)
+            return
+        with contextlib.suppress(SaveError):
+            await self._begin()
+
+    async def count_moved(self, size: int) -> None:
+        """Note that `size` bytes of keys have changed shards, and start a rewrite if necessary."""
+        self._moved_bytes += size
+        if not self.in_background and self._outgrows_memory():
+            await self._begin_unless_outdated((self._switched, self.rewrites))
+
+    def _outgrows_memory(self) -> bool:
+        """Whether a restart could soon run out of memory, as it loads moved keys on both shards."""
+        if not (self._moved_bytes and self.is_on and self._config["auto-aof-rewrite-percentage"]):
+            return False
+        least = self._supervisor.plan.page.total("used_memory") * MOVED_SHARE_MIN
+        is_due = self._moved_bytes > max(least, free_memory_bytes() / 2)
+        if not is_due or time.monotonic() < self._wait_until:
+            return False
+        logger.info("Starting automatic rewriting of AOF to drop the keys that have moved")
+        return True
 
     async def _has_grown(self) -> bool:
         percentage = int(self._config["auto-aof-rewrite-percentage"])

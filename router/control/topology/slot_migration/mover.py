@@ -30,7 +30,7 @@ import time
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
@@ -103,6 +103,7 @@ class SlotMover:
     _scheduler: Scheduler
     _place: AofLocation
     _on_owners: Step | None = None
+    _on_moved: Callable[[int], Awaitable[None]] | None = None  # gets the bytes of each batch
 
     def __post_init__(self) -> None:
         core = self._config, self._supervisor, self._scheduler
@@ -379,6 +380,8 @@ class SlotMover:
                 with contextlib.suppress(Lost):  # wait until the source has freed the moved keys
                     await ask(giver, {"op": "slots-size", "slots": slots[:count]})
                     await self.limits.reclaim(job, giver)
+            if self.owners[slots[0]] != source and self._on_moved is not None:
+                await self._on_moved(size)
 
         probe = asyncio.ensure_future(self._probe(job, (giver, taker)))
         try:

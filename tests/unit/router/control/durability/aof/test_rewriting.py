@@ -432,3 +432,21 @@ def test_loading_shards_are_not_polled_for_their_aof_size(load: Operation) -> No
         ask.assert_called_once()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("percentage", "expected"), [(100, [0, 1, 1, 2]), (0, [0, 0, 0, 0])])
+def test_moved_keys_are_dropped_before_a_restart_would_lack_memory(
+    tmp_path, monkeypatch, percentage, expected
+) -> None:
+    monkeypatch.setattr(f"{Rewriter.__module__}.free_memory_bytes", lambda: 300)
+    shards = Shards(tmp_path)
+    shards.config["auto-aof-rewrite-percentage"] = percentage
+    shards.rewriter._supervisor.plan.page.total.return_value = 1000
+
+    async def scenario() -> None:
+        for rewrites in expected:
+            await shards.rewriter.count_moved(100)
+            async with shards.scheduler.run(Operation.MOVE_SLOTS):
+                assert shards.rewriter.rewrites == rewrites
+
+    asyncio.run(scenario())
