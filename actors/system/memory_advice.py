@@ -7,6 +7,7 @@ from typing import Final
 BASE_BYTES: Final = 100 << 20
 """The router, one worker and one shard, without data."""
 PROCESS_BYTES: Final = 20 << 20
+ROUTER_BYTES: Final = 64 << 20
 DASHBOARD_BYTES: Final = 25 << 20
 SAVE_BYTES: Final = 32 << 20
 """The copies that one shard holds while it writes a snapshot."""
@@ -18,6 +19,11 @@ def overhead_bytes(workers: int, shards: int) -> int:
     """Return the memory that a server needs apart from its data, with the dashboard and a save."""
     further = max(workers + shards - 2, 0)
     return BASE_BYTES + further * PROCESS_BYTES + DASHBOARD_BYTES + shards * SAVE_BYTES
+
+
+def upgrade_bytes(used: int, shards: int) -> int:
+    """Return the free memory that a live upgrade needs, for a second router and a save."""
+    return ROUTER_BYTES + min(used, shards * SAVE_BYTES)
 
 
 def advised_maxmemory(available: int, workers: int, shards: int) -> int:

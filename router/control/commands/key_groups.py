@@ -17,7 +17,7 @@ from typing import Final
 
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
-from actors.system.memory_advice import SAVE_BYTES
+from actors.system.memory_advice import upgrade_bytes
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
 from protocol.commands import F
@@ -44,8 +44,6 @@ from router.control.topology.key_groups.regrouping import RegroupError, Regroupi
 from router.control.topology.slot_migration.limits import spare_memory
 
 REGROUP_ARGUMENTS_MAX: Final = 4
-ROUTER_BYTES: Final = 64 << 20
-"""The memory of the second router, which runs beside the server during a restart in place."""
 AOF_RESERVE_BYTES: Final = 8 << 20
 """The disk space that each shard preallocates for a new AOF."""
 
@@ -80,7 +78,7 @@ async def shardis_key_groups(
             "directory": str(directory),
             "bytes_needed": needed,
             "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
-            "memory_needed": ROUTER_BYTES + min(used, SAVE_BYTES * len(supervisor.shards)),
+            "memory_needed": upgrade_bytes(used, len(supervisor.shards)),
             "memory_free": max(spare_memory(), 0),
             "can_restart": not _is_container_command() and "-" not in sys.argv,
             "learned": KeyGroups.of(active_groups().learned).encode(),

@@ -34,6 +34,7 @@ from typing import Any, Final, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
 from actors.system.disk_queue import DATA_DISK
+from actors.system.memory_advice import upgrade_bytes
 from actors.system.memory_file import memory_file
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import Acl
@@ -66,6 +67,7 @@ from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
+from router.control.topology.slot_migration.limits import spare_memory
 
 PREPARE_SECONDS_MAX: Final = 60.0
 """How long the new program may take to start and import its modules."""
@@ -229,6 +231,11 @@ class Upgrade:
             )
         if "-" in sys.argv:
             raise UpgradeError("can't upgrade a server that read its configuration from stdin")
+        used = self._supervisor.plan.page.total("used_memory")
+        if (needed := upgrade_bytes(used, len(self._supervisor.shards))) > spare_memory():
+            raise UpgradeError(
+                f"an upgrade needs {needed >> 20} MB of free memory; restart the server instead"
+            )
         self.state, self.error = "preparing", ""
         self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds))
 
