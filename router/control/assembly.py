@@ -295,6 +295,8 @@ class Assembly(Components):
         if self.sharing is not None and self.member is not None:
             configure = partial(self.configurator.change, keeps_users=True)
             applier = Applier(self.sharing.state, self.supervisor, self.users.send_users, configure)
+            roster = self.member.roster
+            self.sharing.identity = lambda: roster.identity
             self.sharing.attach(applier, self.replication, self.member.new_queries(), self._publish)
             if not self.startup.predecessor.lives:  # an upgrade keeps the role
                 self.replication.forget_role()

@@ -29,6 +29,7 @@ from router.control.group.membership.decision import Address, info_fields
 from router.control.group.membership.queries import LoginError, Queries, QueryError
 from router.control.group.shared_config.claims import Claims, Known, parse_claims
 from router.control.group.shared_config.ledger import USER, Entries, fingerprint, parse_entries
+from router.control.group.shared_config.origin import Origin
 from router.control.group.shared_config.state import SharedState
 
 FIELD: Final = "shared_config"
@@ -39,6 +40,7 @@ GRACE_SECONDS: Final = 1.0
 WAIT_SECONDS_MAX: Final = 4.0
 DENIALS: Final = ("NOPERM", "ERR unknown", "ERR This server is not")
 REJECTS: Final = "it rejects masterauth"
+FOREIGN: Final = "ERR The request comes from another group"
 
 
 class Kind(Enum):
@@ -87,6 +89,7 @@ class Peers:
     _group: str  # the group's name
     _receive: Callable[[Entries], Awaitable[None]]  # merges the entries that a peer has sent
     _is_changing: Callable[[], bool]  # whether this server is in the middle of applying a change
+    _origin: Callable[[], Origin]
 
     def __post_init__(self) -> None:
         self._queries.reply_bytes_max = REPLY_BYTES_MAX
@@ -177,6 +180,8 @@ class Peers:
             peer.differences = []
             if not str(error).startswith(DENIALS):
                 peer.error = REJECTS if isinstance(error, LoginError) else "no reply"
+                if str(error) == FOREIGN:
+                    peer.error = "it has other sentinels, so it seems to belong to another group"
                 if peer.kind is Kind.UNKNOWN and await self._queries.is_announced(peer.address):
                     peer.kind = Kind.OWN
                 return
@@ -232,6 +237,7 @@ class Peers:
         return bool(reply["is_stored"])
 
     async def _share(self, peer: Peer, request: dict[str, Any]) -> dict[str, Any]:
+        request = {**request, "origin": self._origin()}
         text = await self._call(peer, "SHARDIS", "SHARE", self._group, json.dumps(request))
         return dict(json.loads(text))
 

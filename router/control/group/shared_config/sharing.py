@@ -22,11 +22,13 @@ from actors.system.disk_queue import CONFIG_DISK
 from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of, text_of
+from replication.election.identity import Identity
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, scopes
 from router.config.endpoints import endpoints_of
 from router.config.rewriter import MARK, checksum_in
+from router.control.group.membership import position
 from router.control.group.membership.decision import Address
 from router.control.group.membership.queries import Queries
 from router.control.group.shared_config import record, users
@@ -39,7 +41,8 @@ from router.control.group.shared_config.ledger import (
     fingerprint,
     parse_entries,
 )
-from router.control.group.shared_config.peers import FIELD, REJECTS, Kind, Peer, Peers
+from router.control.group.shared_config.origin import Origin
+from router.control.group.shared_config.peers import FIELD, FOREIGN, REJECTS, Kind, Peer, Peers
 from router.control.group.shared_config.state import SharedState, labels, monitors_of
 from router.control.replication.role import Replication
 from router.control.supervisor.fanout import command_waits
@@ -124,6 +127,8 @@ class Sharing:
         self._former_monitors = ""  # those of an ignored record whose loss would matter
         stored = self._read()
         self._had_record = stored is not None
+        # Replaced by the roster's, once that exists.
+        self.identity: Callable[[], Identity] = partial(Identity, self._stored_group())
         text = _config_text(config)
         self.state = SharedState(
             config, acl, stored, time.time, is_rewritten=MARK in text, checksum=checksum_in(text)
@@ -187,9 +192,19 @@ class Sharing:
     def _connect(self, queries: Queries, receive: Callable[[Entries], Awaitable[None]]) -> None:
         group, self._queries = self._config["sentinel-group"], queries
         self.peers = Peers(
-            self.state, self._claims, queries, group, receive, lambda: self._changes > 0
+            self.state,
+            self._claims,
+            queries,
+            group,
+            receive,
+            lambda: self._changes > 0,
+            self._origin,
         )
         self.peers.set_addresses(endpoints_of(self._config["sentinel-servers"]))
+
+    def _origin(self) -> Origin:
+        own, addresses = self.identity(), self._config["sentinel-addresses"].lower().split()
+        return Origin(own.group, own.sentinels, addresses)
 
     def attach(
         self,
@@ -625,11 +640,14 @@ class Sharing:
         """Handle SHARDIS SHARE, by which another server syncs users, settings and scripts with us.
 
         `data` and the result are JSON (see peers.py). `caller` is the sender's client ID. Raises
-        CommandError if the request is malformed.
+        CommandError if the request is malformed, or from another group.
         """
         state, reply = self.state, dict[str, Any]()
         try:
             request = dict(json.loads(data))
+            origin = request.get("origin")  # 0.4.0 sends none
+            if origin is not None and not self._origin().matches(Origin(*origin)):
+                raise CommandError(FOREIGN.encode())
             entries = parse_entries(request.get("entries", {}))
             claims = parse_claims(request.get("claims", {}))
             reply["entries"] = state.ledger.select(request.get("wants", ()))
@@ -690,6 +708,12 @@ class Sharing:
     @property
     def _path(self) -> Path:
         return Path(self._config["dir"]).absolute() / SHARED_FILE
+
+    def _stored_group(self) -> str:
+        with contextlib.suppress(OSError, ValueError):
+            if self._had_record:
+                return position.Record.decode(self._path.with_name(MEMBER_FILE).read_bytes()).group
+        return ""
 
     def _read(self) -> record.Record | None:
         try:

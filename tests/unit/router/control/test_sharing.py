@@ -15,6 +15,7 @@ import pytest
 
 from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
+from replication.election.identity import Identity
 from router.acl.users import Acl
 from router.command_line import read_command_line
 from router.control import configurator
@@ -79,7 +80,10 @@ class Member:
             return f"run_id:{other.port}\r\nshared_config:ok\r\n"
         if other.denies:
             raise QueryError("NOPERM")
-        return await other.sharing.answer(command[3].encode(), 0)
+        try:
+            return await other.sharing.answer(command[3].encode(), 0)
+        except CommandError as error:
+            raise QueryError(error.message.decode()) from None
 
     async def meet(self):
         await self.sharing.peers.run_round(lambda _: False)
@@ -481,5 +485,35 @@ def test_a_member_that_has_fetched_a_change_itself_applies_it_before_it_confirms
         may_finish.set()
         await asyncio.gather(fetching, sending)
         assert b.config["hz"] == 30
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("addresses", "identity", "is_member"),
+    [
+        ("x:9 y:9 z:9", Identity(), False),
+        ("x:9 y:9 z:9", Identity("theirs", tuple("xyz")), False),
+        ("c:9 y:9 z:9", Identity("theirs", tuple("cyz")), False),
+        ("a:9 b:9 c:9", Identity("theirs", tuple("xyz")), False),
+        ("A:9 B:9 new:9", Identity(), True),
+        ("x:9 y:9 z:9", Identity("ours"), True),
+        ("x:9 y:9 z:9", Identity("restored", tuple("ab")), True),
+    ],
+)
+def test_nothing_is_shared_with_another_group_of_the_same_name(addresses, identity, is_member):
+    async def main():
+        network, a, b, _ = await group(STRICT + "sentinel-addresses a:9 b:9 c:9")
+        a.sharing.identity = b.sharing.identity = lambda: Identity("ours", tuple("abc"))
+        c = Member(network, 3, FILE + f"sentinel-addresses {addresses}")
+        c.sharing.identity = lambda: identity
+        await a.set_user("ours", "on")
+        await c.set_user("theirs", "on")
+        await a.meet()
+        assert (b"theirs" in a.acl.users, b"ours" in c.acl.users) == (is_member, is_member)
+        assert ("another group" not in str(a.sharing.fields)) == is_member
+        del network[2]
+        with contextlib.nullcontext() if is_member else pytest.raises(CommandError, match="few"):
+            await a.set_user("ours", "off")
 
     asyncio.run(main())
