@@ -187,7 +187,7 @@ async def acl_load(
                 raise CommandError(OUTDATED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
             message = acl.load_file(content)
             if state:
-                state.note_files()
+                state.note_load()
             await users.publish_users({**message, "caller": call.caller["id"]})
     except UsersError as error:
         raise CommandError(b"ERR " + str(error).encode(errors="surrogateescape")) from None

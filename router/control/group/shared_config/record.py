@@ -41,6 +41,7 @@ class Record:
     current: View = field(default_factory=dict)  # the files as last loaded or written
     writing: View | None = None  # what a CONFIG REWRITE or ACL SAVE in flight is writing
     as_of: int = 0  # the ledger's highest timestamp when `current` last changed
+    acl_as_of: int | None = None  # the same for the ACL file alone, if it has its own
     edited_at: int = 0  # the timestamp for the edits that are not shared yet; 0 without any
     checksum: str = ""  # in the config file, as last loaded or written
     old_acl_files: Sequence[str] = ()  # fingerprints of replaced ACL files, oldest first
@@ -76,6 +77,8 @@ class Record:
                 match fields:  # 0.4.0 lacks these
                     case {"edited_at": int(edited_at), "checksum": str(checksum)}:
                         record.edited_at, record.checksum = edited_at, checksum
+                if isinstance(stamp := fields.get("acl_as_of"), int):
+                    record.acl_as_of = stamp
                 if isinstance(old := fields.get("old_acl_files"), list):
                     record.old_acl_files = list(map(str, old))
                 return record

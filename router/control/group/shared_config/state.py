@@ -92,10 +92,12 @@ class SharedState:
         self._note_original_users(stored.at_start if stored and acl.is_file_saved else self._files)
         as_of = stored.as_of if stored else WEAK
         self.record = stored if stored and self._edits else self._new_record(as_of, stored)
+        self.record.acl_as_of = stored.acl_as_of if stored else None
         if self._edits:
             self.record.edited_at = self.record.edited_at or self.ledger.highest + 1
         self.revocations = 0  # how many changes on this server may have invalidated a login
         self._replaced_save = ""  # the fingerprint of a saved ACL file that may be overwritten now
+        self._noted_users = acl.loaded  # ACL LOAD and ACL SAVE replace that object
         self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
         self._adopted: Entries = {}
@@ -161,6 +163,16 @@ class SharedState:
         entries, date = self.ledger.entries, self.record.edited_at
         return {key for key in self._edits if key in entries and entries[key].stamp >= date}
 
+    def _is_repeated(self, key: str, files: View) -> bool:
+        """Whether another member had this edit first. Repeating it would undo later changes."""
+        stamp, last = self.ledger.entries.get(EDIT + key, (WEAK, ""))
+        as_of = self._acl_as_of if self._is_in_acl_file(key) else self.record.as_of
+        return stamp > as_of and last == fingerprint(files.get(key))
+
+    @property
+    def _acl_as_of(self) -> int:
+        return self.record.as_of if self.record.acl_as_of is None else self.record.acl_as_of
+
     def _write_edits(self, target: Ledger) -> list[str]:
         """Copy an operator's edits of the config and ACL files to `target`, the group's shared map.
 
@@ -170,11 +182,8 @@ class SharedState:
         ledger, date = target.copy(), self.record.edited_at
         known, ignored, edits = users.users_in(ledger), [], []
         for key in sorted(self._edits - self._outdated_edits()):
-            # If another member had the same edit first, repeating it would undo later changes.
-            value = fingerprint(self._files.get(key))
-            stamp, last = ledger.entries.get(EDIT + key, (WEAK, ""))
-            if last != value or stamp <= self.record.as_of:
-                ledger.put(EDIT + key, value)
+            if not self._is_repeated(key, self._files):
+                ledger.put(EDIT + key, fingerprint(self._files.get(key)))
                 edits.append(key)
         old, new = (users.by_user(view.items()) for view in (self.record.current, self._files))
         for name, edited in users.by_user((key, "") for key in edits).items():
@@ -254,16 +263,29 @@ class SharedState:
         self._checksum = self.record.checksum = self._checksum_of(self._running_view())
         return self._checksum
 
+    def note_load(self) -> None:
+        """After ACL LOAD, record the file's edits, which other members' files may also have."""
+        new = self._file_view()
+        for key in sorted(new.keys() | self._files.keys()):
+            if new.get(key) != self._files.get(key) and not self._is_repeated(key, new):
+                self.ledger.put(EDIT + key, fingerprint(new.get(key)))
+        self.note_files()
+
     def note_files(self) -> None:
         """Record the current contents of the config and ACL files, to detect later edits.
 
-        Call this after CONFIG REWRITE, ACL SAVE or ACL LOAD, even if the command failed.
+        Call this after CONFIG REWRITE or ACL SAVE, even if the command failed.
         """
         self._files = self.record.current = self._file_view()
         if self._replaced_save not in ("", self._acl_fingerprint(self._files)):
             self.record.note_old_acl_file(self._replaced_save)
         self._replaced_save = ""
-        self.record.writing, self.record.as_of, self._view = None, self.ledger.highest, None
+        # Only one file was read or written. The other may have edits that are still unseen.
+        if self._config["aclfile"] and self._acl.loaded is not self._noted_users:
+            self.record.acl_as_of = self.ledger.highest
+        else:
+            self.record.acl_as_of, self.record.as_of = self._acl_as_of, self.ledger.highest
+        self.record.writing, self._noted_users, self._view = None, self._acl.loaded, None
         if not self._acl.is_file_saved:
             self._note_original_users(self._files)
             self.record.at_start = self._original
@@ -278,11 +300,14 @@ class SharedState:
         new, running = (_view_of(self._config.loaded, x) for x in (definitions, self._definitions))
         earlier = [self._files] if is_saved(content) else [self._files, self._original]
         old_users, new_users = (users.by_user(view.items()) for view in (self._files, new))
+        is_old = is_saved(content) and self._acl_fingerprint(new) in self.record.old_acl_files
         undone = {
             key.split(" ")[1]
             for key in self.ledger.entries
             if key.startswith(USER) and new.get(key) != running.get(key)
-            if any(view.get(key) == new.get(key) for view in earlier)
+            if is_old
+            or self._is_repeated(key, new)
+            or any(view.get(key) == new.get(key) for view in earlier)
         }
         deleted = {
             name

@@ -218,11 +218,61 @@ def test_a_loaded_edit_can_be_reverted(pair, apply):
     assert b"new" not in a.acl.users
 
 
+def save(member):
+    member.state.begin_writing()
+    asyncio.run(member.acl.save_file())
+    member.state.note_files()
+
+
+@pytest.mark.parametrize("rewrites", [False, True])
+@pytest.mark.parametrize("second", [load, restart])
+@pytest.mark.parametrize("first", [load, restart])
+def test_an_acl_file_that_is_deployed_to_all_members_applies_once(pair, first, second, rewrites):
+    a, b = pair
+    text = "user app on >p ~* +get +flushall\nuser new on >n\nuser guest on >g"
+    first(a, text)
+    a.set_user("app", "-flushall")
+    a.set_user("guest", "off")
+    meet(a, b)
+    if rewrites:
+        b.state.begin_writing()
+        b.config.rewrite(False, [], b.state.sign_rewrite())
+        b.state.note_files()
+    if second is load:
+        with pytest.raises(CommandError, match="lacks a change"):
+            load(b, text)
+    restart(b, text)
+    meet(a, b)
+    for one in pair:
+        assert not one.acl.permits(b"app", [b"FLUSHALL"])
+        assert not one.accepts("guest", "g")
+
+
+def test_acl_save_does_not_repeat_an_edit_of_the_config_file(pair):
+    a, b = pair
+    a.restart("aclfile a.acl\nhz 20")
+    a.set("hz", "30")
+    meet(a, b)
+    save(b)
+    b.restart("aclfile b.acl\nhz 20")
+    meet(a, b)
+    assert a.config["hz"] == b.config["hz"] == 30
+
+
+def test_acl_load_refuses_an_earlier_acl_save(pair):
+    a, _ = pair
+    old = Path("a.acl").read_text()
+    a.set_user("app", "-keys")
+    save(a)
+    with pytest.raises(CommandError, match="lacks a change"):
+        load(a, old)
+
+
 def test_the_record_of_an_older_release_opens():
     a = Member("a")
     a.set("hz", "30")
     fields = json.loads(a.state.encode())
-    del fields["edited_at"], fields["checksum"], fields["old_acl_files"]
+    del fields["edited_at"], fields["checksum"], fields["old_acl_files"], fields["acl_as_of"]
     assert Record.decode(json.dumps(fields).encode()).entries == a.state.ledger.entries
 
 
