@@ -248,3 +248,15 @@ def test_the_guarantee_is_inactive_while_a_sentinel_cannot_act(fleet):
     await_reason(group, a, "does not monitor")
     assert a.ask("CONFIG SET sentinel-auth-pass typo") == "OK"
     await_reason(group, a, "rejects sentinel-auth-pass")
+
+
+def test_a_replica_that_becomes_read_only_drops_its_local_writes(fleet):
+    group = Group(fleet, lines=[(*ON, "replica-read-only no")] * 3)
+    a = group.primary()
+    b = next(one for one in group.servers if one is not a)
+    increment(group, a, 1)
+    group.until(lambda: b.ask("GET n") == "1")
+    assert b.ask("SET n local") == "OK"
+    assert a.ask("CONFIG SET replica-read-only yes") == "OK"
+    group.until(lambda: b.ask("GET n") == "1")
+    increment(group, await_active(group)[0], 2)

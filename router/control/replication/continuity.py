@@ -132,6 +132,8 @@ class Continuity:
         is_clean = await self._supervisor.stop(timeout_seconds, at_once=at_once)
         if final is None or last.link.state == "sync":  # the dataset may have been replaced since
             return
+        if self._replication.needs_full_sync:
+            return
         position = self._replication.position_of(final)
         if position and is_synced and is_clean and position == self._replication.position_of(last):
             try:

@@ -103,7 +103,7 @@ class Replication:
         # Clients may take this replica for the primary, which it was, or which the sentinels named.
         self.has_primary_clients = False
         self.term = 0  # the number of promotions so far
-        self.crashes = 0  # the number of shard crashes so far
+        self.crashes = 0  # the number of shard crashes and forced full syncs so far
         self._has_sentinels = bool(self._config["sentinel-group"])
         self._awaits_sync = self.primary is not None  # no sync since startup or the last demotion
         # True once this server has been the primary or has synced. A full sync resets it.
@@ -113,6 +113,7 @@ class Replication:
         self.is_leaving = False  # this server is in a sentinel group, and is shutting down
         self.is_isolated = False  # cut off from the sentinel group, so primary-port is closed
         self.has_extra_databases = False  # every other member of its group has fewer
+        self._was_writable = False  # as a replica in a group, so its data may have diverged
         self.awaits_port = False  # primary-port has yet to open for the first time
         self.is_blank = True  # this replica has no keys, and has not synced with its primary
         self._counting: asyncio.Task[None] | None = None
@@ -289,11 +290,23 @@ class Replication:
                 await self.replicator.ready.wait()
             await asyncio.sleep(TICK_SECONDS)
             self.update_refusals()
+            self._discard_local_writes()
             if self._pause.holds and self._pause.is_outdated:
                 self.writes.announce()
             self.writes.update_freeze()
             if self.replicator.status.is_unused:
                 await self.replicator.stop_if_unused(self._needs_replicator)
+
+    @property
+    def needs_full_sync(self) -> bool:
+        """Whether this replica may have local writes, which min-sync-replicas must not promote."""
+        return bool(self._was_writable and self.primary and self._config["min-sync-replicas"])
+
+    def _discard_local_writes(self) -> None:
+        if self.needs_full_sync and self._config["replica-read-only"] and self.is_link_up:
+            logger.warning("This replica was writable, so min-sync-replicas needs a full sync")
+            self._was_writable = False
+            self._end_history()
 
     def _needs_replicator(self) -> bool:
         """Return whether the replication process must keep running even with no replicas."""
@@ -469,6 +482,7 @@ class Replication:
         config, writes, data, ping = self._config, b"", b"", b""
         if self.primary is not None:
             writes = READ_ONLY if config["replica-read-only"] else b""
+            self._was_writable |= self._has_sentinels and not writes
             data = b"" if self.is_link_up or config["replica-serve-stale-data"] else LINK_DOWN
         elif config["min-replicas-max-lag"]:
             has_enough = self.replicator.status.good_replicas >= config["min-replicas-to-write"]
