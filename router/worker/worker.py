@@ -523,9 +523,9 @@ class Worker(Host):
     def _load(self) -> tuple[float, ...]:
         """Return the counters from which `shards auto` computes this worker's part of the load."""
         counts, batching = self.dispatcher.counts, self.batcher.stats
-        used = [(self.table[name.upper()], *one[:2]) for name, one in counts.by_command().items()]
-        work_us = sum(us for command, _, us in used if command.is_independent)
-        fan_outs = sum(calls for command, calls, _ in used if isinstance(command.cross, FanOut))
+        used = [(self.table[name.upper()], one) for name, one in counts.by_command().items()]
+        work_us = sum(us for command, (_, us, *_) in used if command.is_independent)
+        fan_outs = sum(calls for command, (calls, *_) in used if isinstance(command.cross, FanOut))
         coordination_ns = self.coordination_ns + self.linked_appends.elapsed_ns
         return (
             counts.commands,
