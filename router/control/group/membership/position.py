@@ -18,6 +18,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
 from replication.election.ballot import NONE
+from router.config import Config
 
 HISTORIES_MAX: Final = 16
 PENDING: Final = "pending"
@@ -139,6 +140,12 @@ class Record:
         # replication ID has changed.
         offset = position.offset - missing if missing else max(position.offset, end)
         return replace(position, offset=offset, confirmed=min(position.confirmed, offset))
+
+
+def monitors_of(config: Config) -> list[str]:
+    """Return the names that tell whether a stored record belongs to the configured group."""
+    addresses = f"{config['sentinel-addresses']} {config['sentinel-servers']}".lower().split()
+    return [f"{config['sentinel-group']} at {one}" for one in addresses]
 
 
 def _missing_bytes(recorded: Sizes, found: Sizes) -> int | None:

@@ -25,9 +25,8 @@ from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.group.membership.decision import named_primary, position_in
-from router.control.group.membership.position import PENDING, Position, Record, Sizes
+from router.control.group.membership.position import PENDING, Position, Record, Sizes, monitors_of
 from router.control.group.membership.queries import Queries
-from router.control.group.shared_config.state import monitors_of
 from router.control.replication.role import Replication
 
 TICK_SECONDS: Final = 0.2

@@ -43,7 +43,7 @@ from router.control.group.shared_config.ledger import (
 )
 from router.control.group.shared_config.origin import Origin
 from router.control.group.shared_config.peers import FIELD, FOREIGN, REJECTS, Kind, Peer, Peers
-from router.control.group.shared_config.state import SharedState, labels, monitors_of
+from router.control.group.shared_config.state import SharedState, labels
 from router.control.replication.role import Replication
 from router.control.supervisor.fanout import command_waits
 from router.control.supervisor.tasks import Tasks
@@ -723,7 +723,7 @@ class Sharing:
         except (OSError, ValueError) as error:
             logger.warning("Ignoring %s: %s", self._path, getattr(error, "strerror", "invalid"))
             return None
-        if set(monitors_of(self._config)).isdisjoint(stored.monitors):
+        if set(position.monitors_of(self._config)).isdisjoint(stored.monitors):
             logger.warning("Ignoring %s: it belongs to another group", self._path)
             has_position = self._path.with_name(MEMBER_FILE).exists()
             if has_position or any(key.startswith((USER, SETTING)) for key in stored.entries):

@@ -18,6 +18,7 @@ from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl, is_saved
 from router.common.log import logger
 from router.config import BY_NAME, Config, scopes
+from router.control.group.membership.position import monitors_of
 from router.control.group.shared_config import users
 from router.control.group.shared_config.ledger import (
     EDIT,
@@ -550,11 +551,6 @@ class SharedState:
         if self._view is None:
             self.view()
         return self._stale_users
-
-
-def monitors_of(config: Config) -> list[str]:
-    addresses = f"{config['sentinel-addresses']} {config['sentinel-servers']}".lower().split()
-    return [f"{config['sentinel-group']} at {one}" for one in addresses]
 
 
 def labels(keys: Iterable[str], count_max: int = 10) -> str:
