@@ -10,12 +10,14 @@ from libc.stdint cimport INT64_MAX, SIZE_MAX, int64_t, uint8_t
 from actors.ipc.confirmations cimport HOLDERS_MAX, Confirmations, word_load, word_swap
 from protocol.envelope cimport TO_CHANNEL
 from protocol.native cimport likely, unlikely
+from sessions.buffers.input cimport input_size
 from sessions.buffers.output cimport Block, Output
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.exposure cimport EXPOSED_BY_PUSH, clear_exposure, exposure
 from sessions.core.session cimport (
     CLASS_REPLICA, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED, Session,
 )
+from sessions.core.state cimport STATE_THROTTLED
 
 SESSION_HELD_BYTES_MAX = 1 << 20
 """With more held for a client, its input is not read."""
@@ -177,7 +179,7 @@ cdef class HeldReplies:
             self.inputs_after, self.input_bytes = word_load(&self.words.confirmed), 0
         self.input_bytes += n
         if likely(not self._is_congested()) or session.output_class == CLASS_REPLICA:
-            return False
+            return is_far_ahead(session)
         if not self.inputs:
             word_swap(self.is_waiting, True)
             self._watch()
@@ -185,6 +187,8 @@ cdef class HeldReplies:
         return self.blocks_input(session)
 
     cdef bint blocks_input(self, Session session) except -1:
+        if is_far_ahead(session):
+            return True
         if self.inputs and self.inputs.get(session, 0) > CONGESTED_INPUT_BYTES_MAX:
             return True
         cdef Backlog backlog = self.backlogs.get(session)
@@ -307,3 +311,10 @@ cdef class HeldReplies:
             assert (backlog.last is None) == (backlog.held == 0)
             assert backlog.session.state & STATE_CLOSED or (
                 backlog.released + backlog.held <= ready_bytes(&backlog.session.output, &is_whole))
+
+
+cdef inline bint is_far_ahead(Session session) except -1:
+    """Whether input waits for slow shards. Once read, it runs even if the stream is congested."""
+    if likely(not session.state & STATE_THROTTLED):
+        return False
+    return input_size(&session.input) > CONGESTED_INPUT_BYTES_MAX

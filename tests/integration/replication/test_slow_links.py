@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import threading
 import time
@@ -11,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.patience import until
+from tests.support.processes import stopped
 from tests.support.replicas import OK, await_sync, call, full_syncs, info, running
 from tests.support.resp_client import encode
 
@@ -70,20 +72,40 @@ def bystander(primary):
         working.result()
 
 
+def lags_until(done, primary, replica):
+    while not done():
+        ahead = int(info(primary)["master_repl_offset"])
+        yield ahead - int(info(replica)["master_repl_offset"])
+        time.sleep(0.05)
+
+
+@pytest.mark.parametrize("replies", ["ON", "OFF"])
+def test_writes_do_not_pile_up_behind_stalled_shards(pair, replies):
+    primary, replica = pair
+    count, pids = 2 * RATE // 1000, re.findall(rb"pid=(\d+)", call(primary, "INFO", "shards"))
+    data = b"".join(encode("SET", f"k{number}", b"x" * 1000) for number in range(count))
+    data = encode("CLIENT", "REPLY", replies) + data + encode("CLIENT", "REPLY", "ON")
+    with primary.client(60) as client, ThreadPoolExecutor() as threads:
+        with stopped(int(pids[0])), stopped(int(pids[1])):
+            threads.submit(client.send, data, receive=False)
+            time.sleep(0.2)
+        reading = threads.submit(client.read_replies, count + 2 if replies == "ON" else 1)
+        assert max(lags_until(reading.done, primary, replica)) < RATE
+        assert set(reading.result()) == {OK}
+    await_sync(primary, replica)
+
+
 @pytest.mark.parametrize("name", ["SET", "PUBLISH"])
 @pytest.mark.parametrize("replies", ["ON", "OFF"])
 def test_a_writer_that_outruns_its_replica_is_slowed_down(pair, name, replies):
     primary, replica = pair
-    count, lags = 3 * RATE // 1000, []
+    count = 3 * RATE // 1000
     data = b"".join(encode(name, f"k{number}", b"x" * 1000) for number in range(count))
     with bystander(primary), primary.client(60) as client, ThreadPoolExecutor() as threads:
         client.send(encode("CLIENT", "REPLY", replies))
         sending = threads.submit(client.send, data + encode("CLIENT", "REPLY", "ON"), receive=False)
         reading = threads.submit(client.read_replies, count + 2 if replies == "ON" else 1)
-        while not reading.done():
-            ahead = int(info(primary)["master_repl_offset"])
-            lags.append(ahead - int(info(replica)["master_repl_offset"]))
-            time.sleep(0.05)
+        lags = list(lags_until(reading.done, primary, replica))
         sending.result()
         assert set(reading.result()) <= {OK, b":0\r\n"}
     assert max(lags) < RATE
