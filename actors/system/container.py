@@ -19,6 +19,9 @@ MEMINFO: Final = Path("/proc/meminfo")
 RECLAIMABLE: Final = ("active_file", "inactive_file", "slab_reclaimable")
 UNLIMITED_BYTES: Final = 1 << 60
 """cgroup v1 reports "unlimited" as a number near 2^63."""
+RESERVE_BYTES_MIN: Final = 8 << 20
+RESERVE_SHARE: Final = 0.02
+"""This share of the container's or machine's memory is left to the clients."""
 
 
 def cpu_quota(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float:
@@ -64,6 +67,15 @@ def free_memory_bytes(
             if usage.isdigit():
                 free = min(free, int(limit) - int(usage) + cache)
     return free
+
+
+def reserved_memory() -> int:
+    return max(int(memory_bytes() * RESERVE_SHARE), RESERVE_BYTES_MIN)
+
+
+def spare_memory() -> int:
+    """Return how much more memory a resize or an upgrade may use. Negative within the reserve."""
+    return free_memory_bytes() - reserved_memory()
 
 
 def _figures(path: Path) -> dict[str, int]:

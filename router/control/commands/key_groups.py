@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from actors.ipc.messages import Caller
+from actors.system.container import spare_memory
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from actors.system.memory_advice import upgrade_bytes
 from persistence.files import group_file
@@ -41,7 +42,6 @@ from router.control.commands.shardis import DATA
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
-from router.control.topology.slot_migration.limits import spare_memory
 
 REGROUP_ARGUMENTS_MAX: Final = 4
 AOF_RESERVE_BYTES: Final = 8 << 20

@@ -33,6 +33,7 @@ from functools import partial
 from typing import Any, Final, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
+from actors.system.container import spare_memory
 from actors.system.disk_queue import DATA_DISK
 from actors.system.memory_advice import upgrade_bytes
 from actors.system.memory_file import memory_file
@@ -67,7 +68,6 @@ from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
-from router.control.topology.slot_migration.limits import spare_memory
 
 PREPARE_SECONDS_MAX: Final = 60.0
 """How long the new program may take to start and import its modules."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from actors.system.container import spare_memory
 from actors.system.memory_advice import PROCESS_BYTES
 from router.common.log import logger
 from router.config import set_failed
 from router.config.sizing import default_workers
 from router.control.supervisor.supervisor import StartError, Supervisor
-from router.control.topology.slot_migration.limits import spare_memory
 
 LEAVE_SECONDS_MAX: Final = 60.0
 """A worker that is being removed disconnects its remaining clients after this long."""

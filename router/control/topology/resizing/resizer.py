@@ -36,6 +36,7 @@ from functools import partial
 from typing import Any, Final, Literal, TypeVar
 
 from actors.ipc.messages import HandoverStep
+from actors.system.container import spare_memory
 from actors.system.disk_queue import DATA_DISK
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
@@ -57,9 +58,8 @@ from router.control.topology.ownership import Step
 from router.control.topology.retry import Again, Lost, MoveError, Refused
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from router.control.topology.slot_migration.limits import (
+    NEW_SHARD_BYTES,
     NO_FREE_MEMORY,
-    PROCESS_BYTES,
-    spare_memory,
 )
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
@@ -219,7 +219,7 @@ class Resizer:
         shards = self._supervisor.shards
         try:
             while len(shards) < count:
-                if spare_memory() < PROCESS_BYTES:
+                if spare_memory() < NEW_SHARD_BYTES:
                     raise Refused(NO_FREE_MEMORY)
                 await self._moves.disk.require_shard()
                 await self._add()

@@ -23,7 +23,7 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from actors.ipc.messages import Compact, MeasureSlots, ShardMemory
-from actors.system.container import free_memory_bytes, memory_bytes
+from actors.system.container import free_memory_bytes, reserved_memory, spare_memory
 from protocol.knobs import knob
 from protocol.settings.transit import DEFAULT_BYTES_MIN, DEFAULT_PERCENT, transit_budget
 from router.config import Config
@@ -34,11 +34,8 @@ from router.control.topology.retry import Immovable, Refused, ask
 from router.control.topology.slot_migration.move_job import Job
 
 NO_LIMIT: Final = sys.maxsize
-PROCESS_BYTES: Final = 24 << 20
-"""The private memory of a process without data."""
-RESERVE_BYTES_MIN: Final = 8 << 20
-RESERVE_SHARE: Final = 0.02
-"""This share of the container's or machine's memory is left to the clients."""
+NEW_SHARD_BYTES: Final = 24 << 20
+"""The free memory that a new shard needs before it gets data."""
 COPY_FACTOR: Final = 1.25
 """The resident memory that a copy may need, per byte of data."""
 PIECE_FACTOR: Final = 8
@@ -127,22 +124,13 @@ class Baseline:
     stubborn: int = 0  # the growth that survived the last compaction
 
 
-def spare_memory() -> int:
-    """Return how much more resident memory a resize may use. Negative within the reserve."""
-    return free_memory_bytes() - _reserve()
-
-
 async def watch_memory(job: Job) -> None:
     """Tell `job` to abort its copy whenever half of the reserve is gone too. Runs forever."""
     await asyncio.sleep(MEMORY_CHECK_SECONDS)
-    critical = _reserve() // 2
+    critical = reserved_memory() // 2
     while True:
         job.is_short_of_memory = free_memory_bytes() < critical
         await asyncio.sleep(MEMORY_CHECK_SECONDS)
-
-
-def _reserve() -> int:
-    return max(int(memory_bytes() * RESERVE_SHARE), RESERVE_BYTES_MIN)
 
 
 def too_slow(slot: int, size: int) -> str:
@@ -243,7 +231,7 @@ class Limits:
         found = list(filter(None, await self._supervisor.ask(shards, {"op": "slots-memory"})))
         databases = added * max((memory["databases"] for memory in found), default=0)
         moving = self._used * (BATCH_SHARE + SLACK_SHARE)
-        if spare_memory() < added * PROCESS_BYTES + databases + moving:
+        if spare_memory() < added * NEW_SHARD_BYTES + databases + moving:
             return "there is not enough free memory"
         for memory in found:
             if _index_room(memory) < memory["indexes"]:
