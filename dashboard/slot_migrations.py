@@ -59,8 +59,11 @@ async def plan(request: Request, session: Session) -> Response:
 
 
 def _planned(client: Client, by: str) -> dict[str, Any]:
-    from shardctl.sharding.rebalance import named, take_plan  # deferred: it imports click
+    from shardctl.sharding.move import UNFINISHED, jobs  # deferred: these import click
+    from shardctl.sharding.rebalance import named, take_plan
 
+    if any(job["state"] in UNFINISHED for job in jobs(client)):
+        raise HTTPException(409, "Slots are still moving. Wait for those moves, or cancel them.")
     found = take_plan(client, by)
     return {
         "moves": [
