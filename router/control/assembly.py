@@ -198,7 +198,7 @@ class Assembly(Components):
         self.resync = SyncTarget(
             *core, saver, rewriter, refusals, losses.data_lost, losses.data_replaced
         )
-        moves = self.moves = SlotMover(*core, place, self._owners_changed, rewriter.count_moved)
+        moves = self.moves = SlotMover(*core, place, self._owners_changed, rewriter)
         self.migrations = Migrations(moves)
         members, keep_stats = self.startup.members, self.stats.keep_stats_of
         self.resizer = Resizer(*core, saver, rewriter, recovery, moves, members, keep_stats)

@@ -75,6 +75,8 @@ START_SECONDS_MAX: Final = 30.0
 """How long to wait for a scheduled rewrite to start. Once started, it may take any time."""
 MOVED_SHARE_MIN: Final = 1 / 16
 """Slot moves cause a rewrite only once this share of the data has moved."""
+MOVED_FREE_SHARE: Final = 1 / 2
+"""The share of the free memory that a restart may need for keys that have moved."""
 BACKUPS: Final = "backups"
 """The subdirectory of `dir` that holds AOF backups."""
 UNFINISHED: Final = "temp-"
@@ -660,12 +662,20 @@ class Rewriter:
         if not self.in_background and self._outgrows_memory():
             await self._begin_unless_outdated((self._switched, self.rewrites))
 
+    def has_room_to_move(self, size: int) -> bool:
+        """Whether a restart would still fit in memory after `size` more bytes change shards."""
+        if not self.is_on or (self._config["auto-aof-rewrite-percentage"] and not self.failures):
+            return True  # count_moved starts a rewrite in time
+        used = self._supervisor.plan.page.total("used_memory")
+        stale = min(self._moved_bytes + size, used * (len(self._supervisor.shards) - 1))
+        return not self._moved_bytes or stale <= free_memory_bytes() * MOVED_FREE_SHARE
+
     def _outgrows_memory(self) -> bool:
         """Whether a restart could soon run out of memory, as it loads moved keys on both shards."""
         if not (self._moved_bytes and self.is_on and self._config["auto-aof-rewrite-percentage"]):
             return False
         least = self._supervisor.plan.page.total("used_memory") * MOVED_SHARE_MIN
-        is_due = self._moved_bytes > max(least, free_memory_bytes() / 2)
+        is_due = self._moved_bytes > max(least, free_memory_bytes() * MOVED_FREE_SHARE)
         if not is_due or time.monotonic() < self._wait_until:
             return False
         logger.info("Starting automatic rewriting of AOF to drop the keys that have moved")

@@ -76,6 +76,10 @@ NO_FREE_MEMORY: Final = (
     "there is not enough free memory to move slots; raise the container's memory limit, or lower "
     "maxmemory"
 )
+NO_ROOM_TO_RESTART: Final = (
+    "a restart could run out of memory, because moved keys stay in their old AOF and automatic "
+    "rewrites are off or failing; run BGREWRITEAOF, and try again"
+)
 NO_ROOM_FOR_INDEXES: Final = (
     "the search indexes could outgrow maxmemory, because each shard has its own vocabulary; raise "
     "maxmemory"

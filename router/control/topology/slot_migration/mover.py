@@ -30,7 +30,7 @@ import time
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
@@ -41,6 +41,7 @@ from protocol.slots import SLOTS
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.location import AofLocation
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -61,6 +62,7 @@ from router.control.topology.slot_migration.disk_space import DiskSpace
 from router.control.topology.slot_migration.limits import (
     ELEMENT_BYTES_MAX,
     NO_LIMIT,
+    NO_ROOM_TO_RESTART,
     SMALL_SHARD_BYTES,
     Limits,
     SlotSize,
@@ -103,7 +105,7 @@ class SlotMover:
     _scheduler: Scheduler
     _place: AofLocation
     _on_owners: Step | None = None
-    _on_moved: Callable[[int], Awaitable[None]] | None = None  # gets the bytes of each batch
+    _rewriter: Rewriter | None = None
 
     def __post_init__(self) -> None:
         core = self._config, self._supervisor, self._scheduler
@@ -374,14 +376,16 @@ class SlotMover:
                 count, size = await self.limits.fit(job, giver, taker, slots)
                 if size:
                     await self.disk.require(size)
+                    if self._rewriter is not None and not self._rewriter.has_room_to_move(size):
+                        raise Refused(NO_ROOM_TO_RESTART)
                 job.is_short_of_memory = job.is_short_of_disk = False
                 await self._try(job, source, slots[:count])
             if self.owners[slots[0]] != source and self.limits.moved(giver, size):
                 with contextlib.suppress(Lost):  # wait until the source has freed the moved keys
                     await ask(giver, {"op": "slots-size", "slots": slots[:count]})
                     await self.limits.reclaim(job, giver)
-            if self.owners[slots[0]] != source and self._on_moved is not None:
-                await self._on_moved(size)
+            if self.owners[slots[0]] != source and self._rewriter is not None:
+                await self._rewriter.count_moved(size)
 
         probe = asyncio.ensure_future(self._probe(job, (giver, taker)))
         try:

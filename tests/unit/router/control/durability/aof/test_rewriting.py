@@ -450,3 +450,28 @@ def test_moved_keys_are_dropped_before_a_restart_would_lack_memory(
                 assert shards.rewriter.rewrites == rewrites
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("percentage", "failures", "used", "has_room"),
+    [(100, 0, 1000, True), (0, 0, 1000, False), (100, 1, 1000, False), (0, 0, 50, True)],
+)
+def test_keys_stop_moving_if_no_rewrite_will_drop_them(
+    tmp_path, monkeypatch, percentage, failures, used, has_room
+) -> None:
+    monkeypatch.setattr(f"{Rewriter.__module__}.free_memory_bytes", lambda: 300)
+    shards = Shards(tmp_path)
+    shards.config["auto-aof-rewrite-percentage"] = percentage
+    rewriter = shards.rewriter
+    rewriter.failures = failures
+    rewriter._supervisor.plan.page.total.return_value = used
+
+    async def scenario() -> None:
+        await rewriter.count_moved(100)
+        assert rewriter.has_room_to_move(50)
+        assert rewriter.has_room_to_move(51) == has_room
+        await rewriter.start()
+        async with shards.scheduler.run(Operation.MOVE_SLOTS):
+            assert rewriter.has_room_to_move(151)
+
+    asyncio.run(scenario())
