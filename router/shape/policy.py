@@ -55,7 +55,7 @@ BUSY_WORKER_TIME: Final = 0.5
 SPARE_SHARE_MAX: Final = 1 / 3
 """Unneeded shards may take this share of a busy server's CPU time, as a merge would save less."""
 
-MERGE_OUTLOOK: Final = "It merges if many requests span shards and one shard can take the load"
+MERGE_OUTLOOK: Final = "It merges if one shard can take the load at a lower cost"
 
 
 @dataclass(frozen=True, slots=True)
