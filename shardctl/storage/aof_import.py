@@ -18,7 +18,7 @@ from persistence.aof.stored import MANIFEST_ENDING
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in, libraries_in, search_fields
 from persistence.rdb.loader import RdbError, RdbLoader
-from persistence.rdb.merging import is_rdb
+from persistence.rdb.merging import END, is_rdb
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import CommandError
@@ -56,11 +56,13 @@ def aof_files(path: Path) -> list[Path]:
         return _listed(found[0])
     if path.name.endswith(MANIFEST_ENDING):
         return _listed(path)
-    if path.name.endswith((".base.aof", ".incr.aof")):
+    later = path.parent.glob("*.incr.aof") if path.name.endswith(".base.rdb") else ()
+    if path.name.endswith((".base.aof", ".incr.aof")) or any(one.stat().st_size for one in later):
         raise BackupError(f"{path} is only part of an AOF. Pass its directory")
-    with path.open("rb") as file:
-        head = file.read(HEAD_BYTES)
-    has_preamble = path.suffix != ".rdb" and any(mark in head for mark in PREAMBLE_MARKS)
+    with mapped(path) as data:
+        head, tail = data[:HEAD_BYTES], data[-CHECKSUM_BYTES - 1 :]
+    is_snapshot = path.suffix == ".rdb" and tail.startswith(END) and not tail.endswith(b"\r\n")
+    has_preamble = not is_snapshot and any(mark in head for mark in PREAMBLE_MARKS)
     return [path] if has_preamble or head.startswith((b"*", b"#TS:")) else []
 
 

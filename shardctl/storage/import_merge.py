@@ -8,22 +8,26 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from persistence.aof.backup import BackupError, mapped
-from persistence.rdb.definitions import definitions_in, search_fields
+from persistence.rdb.definitions import definitions_in, libraries_in, search_fields
 from persistence.rdb.loader import RdbLoader
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
+from protocol.errors import CommandError
 from shardctl.storage.aof_import import aof_files, convert
-from shardctl.storage.validation import check_rdb
+from shardctl.storage.validation import check_rdb, index_commands
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from shards.modules.search.schema.parser import parse_create
 
 DUPLICATES_SHOWN_MAX: Final = 100
 LIBRARY_NAME: Final = re.compile(rb"#![^\n]*?\sname=[\"']?(\w+)", re.IGNORECASE)
+SEARCH_KINDS: Final = {b"FT.CREATE": "search index", b"FT.ALIASADD": "search alias"}
 
 
 def merge_files(
@@ -31,7 +35,7 @@ def merge_files(
 ) -> None:
     """Merge RDB files or AOFs into the RDB file `target`. Raises BackupError, OSError.
 
-    `duplicates` says what to do if several files have the same key or function library: "refuse"
+    `duplicates` says what to do if several files have the same key or definition: "refuse"
     fails, and "first" or "last" keeps that file's copy. `report` receives messages about
     duplicates.
     """
@@ -93,7 +97,7 @@ class _Merged:
         self._context = Context(self.keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
         self.libraries: dict[bytes, bytes] = {}
         self.indexes: dict[tuple[bytes, bytes], None] = {}  # the distinct aux fields, in order
-        self._library_files: dict[bytes, Path] = {}
+        self._definitions: dict[tuple[str, bytes], tuple[object, Path]] = {}  # by kind and name
         self.duplicates = 0
         # The (database, key) of each duplicate to report.
         self.duplicate_keys: list[tuple[int, bytes]] = []
@@ -105,15 +109,25 @@ class _Merged:
                     self.duplicate_keys.append((database, key))
 
         check_rdb(path, shown, find_duplicates)
-        for code in self._load(path):
+        for code in libraries_in(definitions := self._load(path)):
             found = LIBRARY_NAME.match(code)
             name = found[1] if found else code
-            if self.libraries.get(name, code) != code and self._count_duplicate():
-                self._report(
-                    f"Duplicate: function library '{name.decode(errors='replace')}' is in "
-                    f"{self._library_files[name]} and {shown}."
-                )
-            self.libraries[name], self._library_files[name] = code, shown
+            self._define("function library", name, code, shown)
+            self.libraries[name] = code
+        for field in search_fields(definitions):
+            self.indexes[field] = self.indexes.pop(field, None)  # move it to the end, where it wins
+        for command in index_commands(definitions):
+            if kind := SEARCH_KINDS.get(command[0]):
+                with suppress(CommandError):  # index_warnings reports an unsupported index
+                    value = parse_create(command) if command[0] == b"FT.CREATE" else command
+                    self._define(kind, command[1], value, shown)
+
+    def _define(self, kind: str, name: bytes, value: object, file: Path) -> None:
+        known, other = self._definitions.get((kind, name), (value, file))
+        if known != value and self._count_duplicate():
+            shown = name.decode(errors="replace")
+            self._report(f"Duplicate: {kind} '{shown}' is in {other} and {file}.")
+        self._definitions[kind, name] = value, file
 
     def _load(self, path: Path) -> list[bytes]:
         with mapped(path) as data:
@@ -121,13 +135,12 @@ class _Merged:
             try:
                 while not loader.step(STEP_US):
                     pass
-                self.indexes |= dict.fromkeys(search_fields(definitions_in(loader)))
-                return loader.libraries
+                return definitions_in(loader)
             finally:
                 del loader  # it would keep the mmap from being closed
 
     def _count_duplicate(self) -> bool:
-        """Count a duplicate key or function library, and return whether to report it by name.
+        """Count a duplicate key or definition, and return whether to report it by name.
 
         Only the first DUPLICATES_SHOWN_MAX duplicates are reported by name.
         """

@@ -129,17 +129,19 @@ def head_of(data: bytes | mmap) -> RdbLoader:
     return loader
 
 
+def index_commands(definitions: list[bytes]) -> Iterator[list[bytes]]:
+    try:
+        return expanded(search_commands(definitions))
+    except ValueError:
+        raise BackupError("The search index definitions are corrupt") from None
+
+
 def index_warnings(path: Path) -> Iterator[str]:
     """Yield a warning for each search index in a valid RDB file that the server will not load.
 
     Raises OSError.
     """
-    loader = load_head(path)
-    try:
-        commands = search_commands(definitions_in(loader))
-    except ValueError:
-        raise BackupError("The search index definitions are corrupt") from None
-    for command in expanded(commands):
+    for command in index_commands(definitions_in(load_head(path))):
         name, reason = command[2], command[-1] if command[:2] == [RESTORE, SKIPPED] else b""
         if command[0] == b"FT.CREATE":
             try:
