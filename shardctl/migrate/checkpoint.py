@@ -9,7 +9,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from shardctl.migrate.servers import Server
+from shardctl.migrate.servers import MigrationError, Server
 
 KEY: Final = "shardctl:migrate:checkpoint"
 """The key in the target's database 0 that holds the checkpoint until the migration succeeds."""
@@ -36,9 +36,19 @@ class Checkpoint:
             return None
         return found if found.source == source else None
 
-    def save(self, target: Server) -> None:
+    @classmethod
+    def require(cls, target: Server, source: str) -> Checkpoint:
+        """Like `load`, but raise MigrationError if there is none: the target may be in use."""
+        if (found := cls.load(target, source)) is None:
+            raise MigrationError(
+                "The target's checkpoint is gone: another run has taken over, or the target has "
+                "lost keys (check its maxmemory). To replace its data, migrate again with --force."
+            )
+        return found
+
+    def save(self, target: Server, *options: str) -> None:
         target.select(0)
-        target.call("SET", KEY, json.dumps(asdict(self)))
+        target.call("SET", KEY, json.dumps(asdict(self)), *options)
 
     @staticmethod
     def remove(target: Server) -> None:

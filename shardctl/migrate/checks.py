@@ -14,6 +14,7 @@ from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate import group, probes, surprises, timeseries
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings
+from shardctl.migrate.cutover import FENCE, MIN_REPLICAS
 from shardctl.migrate.functions import libraries
 from shardctl.migrate.key_types import may_have_other_types, unsupported_keys
 from shardctl.migrate.role import obstacle
@@ -86,6 +87,11 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         yield wrong("The source and the target are the same server.", "Check --from and --port.")
     if theirs.get("role") != "master":
         yield wrong("The source is not a primary.", "Pass the server that takes the writes.")
+    if FENCE[MIN_REPLICAS] in (source.optional("CONFIG", "GET", MIN_REPLICAS) or ()):
+        yield risk(
+            "The source rejects writes, as after an earlier cutover, so its data may be stale.",
+            "If clients already write to the target, --force would erase those writes.",
+        )
     if ours.get("cluster_enabled") == "1":
         yield wrong(
             "The target must be standalone.",

@@ -16,6 +16,7 @@ from shardctl.migrate.checkpoint import Checkpoint
 from shardctl.migrate.checks import Plan, check
 from shardctl.migrate.live import LiveMigration
 from shardctl.migrate.report import Report
+from shardctl.migrate.role import has_own_data, require_unused
 from shardctl.migrate.scan import ScanMigration
 from shardctl.migrate.search import SearchOptions, has_readable_indexes
 from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
@@ -188,6 +189,7 @@ class Migration:
     search: SearchOptions
     skips_types: bool = False
     differences: dict[str, tuple[str, str]] = field(default_factory=dict)
+    _replaces_data: bool = False  # --force covers only a target that had data at the check
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
         # Imported lazily: they load the server's directives, which would slow other subcommands.
@@ -203,6 +205,9 @@ class Migration:
             Server(self.target) as target,
             self.report.progress_bar() as progress,
         ):
+            for server in (*sources, target):
+                server.identify()
+            self._replaces_data = force and has_own_data(target)
             is_relay_chosen = bool(self.relay_host)
             if not self.is_scan and has_readable_indexes(sources[0]):
                 self.search = replace(self.search, is_replicated=True)
@@ -241,6 +246,9 @@ class Migration:
             copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
         if not copy_config:
             self.differences = {}
+        if not self._replaces_data:
+            with Server(self.target) as target:
+                require_unused(target)
         from shardctl.migrate.module_settings import NAMES
 
         self._copy_settings(NAMES)  # replicated writes create keys with these defaults

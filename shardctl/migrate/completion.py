@@ -41,17 +41,19 @@ class Completion:
 
         Call this before the cutover, while the source still accepts writes.
         """
-        target = self._target
-        free = free_bytes(target.info("memory"))
+        self.require_memory()
+        while (info := self._await_aof())["rdb_bgsave_in_progress"] == "1":
+            time.sleep(POLL_SECONDS)
+        if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
+            self._save()
+
+    def require_memory(self) -> None:
+        free = free_bytes(self._target.info("memory"))
         if free is not None and free < 0:
             raise MigrationError(
                 f"The data exceeds the target's maxmemory by {human(-free)}, so it would evict "
                 "keys or reject writes. Raise the limit, and do not use --copy-config."
             )
-        while (info := self._await_aof())["rdb_bgsave_in_progress"] == "1":
-            time.sleep(POLL_SECONDS)
-        if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
-            self._save()
 
     def finish(self, source: Server, search: SearchOptions) -> None:
         """Copy the search indexes and aliases, persist the target, and check that it lost no keys.

@@ -56,7 +56,8 @@ def cut_over(
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}
-    undo = f"CONFIG SET {MIN_REPLICAS} {before[sources[0].address][MIN_REPLICAS]}"
+    replicas = before[sources[0].address][MIN_REPLICAS]  # an earlier run may have set the fence
+    undo = f"CONFIG SET {MIN_REPLICAS} {0 if replicas == FENCE[MIN_REPLICAS] else replicas}"
     for source in sources:
         link.catch_up(source, target)
     started = time.monotonic()

@@ -15,8 +15,9 @@ from shardctl.migrate import group
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.cutover import FenceError, cut_over
 from shardctl.migrate.report import Report
+from shardctl.migrate.role import has_own_data, require_unused
 from shardctl.migrate.search import SearchOptions
-from shardctl.migrate.servers import MigrationError, Server, SourceChanged
+from shardctl.migrate.servers import MigrationError, Server, SourceChanged, require_no_restart
 from shardctl.migrate.sync import (
     LINK_SETTINGS,
     POLL_SECONDS,
@@ -52,6 +53,7 @@ class LiveMigration:
     skips_types: bool = False
     # The target's original LINK_SETTINGS, which are restored after the cutover.
     _own_settings: dict[str, str] = field(default_factory=dict)
+    _run_ids: dict[Target, str] = field(default_factory=dict)
 
     def run(self) -> None:
         """Sync the target, verify its data, and cut over to it.
@@ -61,6 +63,7 @@ class LiveMigration:
         """
         with Server(self.target) as target:
             self._own_settings = target.settings(*LINK_SETTINGS)
+            replaces_data = has_own_data(target)
         if self._own_settings["masteruser"] == RELAY_USER:  # left over from an earlier run
             self._own_settings |= {"masteruser": "", "masterauth": ""}
         if not self.relay_host:
@@ -75,8 +78,15 @@ class LiveMigration:
                 ) as relay:
                     with self.report.progress_bar() as progress:
                         relay.prepare(progress)
-                        with Server(self.target) as target:
-                            sync(relay, target, progress)
+                        with self._servers() as (_, target):
+                            if not replaces_data:
+                                require_unused(target)
+                            try:
+                                sync(relay, target, progress)
+                            except SourceChanged:  # a failed sync can leave its copy on a primary
+                                replaces_data = has_own_data(target)
+                                raise
+                            replaces_data = False
                     self._finish(relay)
                     return
             except FenceError:
@@ -178,4 +188,5 @@ class LiveMigration:
     @contextmanager
     def _servers(self) -> Iterator[tuple[list[Server], Server]]:
         with connected(self.topology.primaries) as sources, Server(self.target) as target:
+            require_no_restart(sources, self._run_ids)
             yield [*sources], target

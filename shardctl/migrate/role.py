@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardctl.common.client import ServerError
+from shardctl.migrate.checkpoint import KEY
 from shardctl.migrate.servers import MigrationError, Server
 
 COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")
@@ -22,6 +23,20 @@ def obstacle(target: Server) -> str:
     """
     error = target.refusal(*COMMAND, "CHECK")
     return "" if error.startswith(UNAVAILABLE) else error.removeprefix("ERR ")
+
+
+def has_own_data(target: Server) -> bool:
+    """Return whether the target has keys, other than the copy of an unfinished migration."""
+    is_copy = target.replication().link is not None or target.optional("EXISTS", KEY)
+    return not is_copy and bool(target.key_counts())
+
+
+def require_unused(target: Server) -> None:
+    if has_own_data(target):
+        raise MigrationError(
+            "The target is now a primary with data, perhaps from another run. To replace that "
+            "data, run this command again with --force."
+        )
 
 
 def follow(target: Server, host: str, port: int) -> None:

@@ -26,7 +26,7 @@ from shardctl.migrate.functions import libraries, replacing_libraries
 from shardctl.migrate.key_types import unsupported_keys
 from shardctl.migrate.report import Report
 from shardctl.migrate.search import SearchOptions
-from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server
+from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, require_no_restart
 from shardctl.migrate.timeseries import recreate_rules
 from shardctl.migrate.topology import Topology, connected
 
@@ -46,6 +46,7 @@ class ScanMigration:
     may_evict: bool
     skips_types: bool = False
     _left_out: LeftOut = field(default_factory=LeftOut)  # keys that the latest comparison skipped
+    _run_ids: dict[Target, str] = field(default_factory=dict)
 
     def run(self) -> None:
         with (
@@ -87,8 +88,9 @@ class ScanMigration:
         Return the keys that could not be copied exactly. On a MigrationError, the checkpoint is
         kept if possible, so that a rerun can resume.
         """
-        checkpoint = Checkpoint.load(target, self.name) or Checkpoint(self.name)
         counters = [_write_counters(source) for source in sources]
+        completion.require_memory()
+        checkpoint = Checkpoint.require(target, self.name)
         Checkpoint.remove(target)  # first, so that it is not persisted with the data
         try:
             inexact = recreate_rules(sources, target)
@@ -138,12 +140,12 @@ class ScanMigration:
                 name = f"{source.address.node_id or source.address}/{database}"
                 while (cursor := checkpoint.cursors.get(name)) != "0":
                     cursor, keys = source.scan_step(database, cursor or "0", self.pacer)
-                    target.select(database)
+                    self._begin_batch(target, database)
                     skipped = self._unsupported(source, keys)
                     copier.copy([key for key in _data_keys(database, keys) if key not in skipped])
                     checkpoint.cursors[name] = cursor
                     checkpoint.copied += len(keys) - len(skipped)
-                    checkpoint.save(target)
+                    checkpoint.save(target, "XX")
                     progress("Copying keys", checkpoint.copied, total)
         return checkpoint.copied
 
@@ -180,9 +182,9 @@ class ScanMigration:
         for source in sources:
             copier = Copier(source, target, may_evict=self.may_evict)
             for database in source.key_counts():
-                target.select(database)
                 seen: set[str] = set()  # SCAN may repeat a key
                 for keys in source.scan(database, self.pacer):
+                    self._begin_batch(target, database)
                     skipped = self._unsupported(source, keys)
                     for key in sorted(skipped.keys() - seen):
                         self._left_out.add(database, key, skipped[key])
@@ -201,6 +203,10 @@ class ScanMigration:
         self.report.fields["compared_keys"] = compared
         return repaired
 
+    def _begin_batch(self, target: Server, database: int) -> None:
+        Checkpoint.require(target, self.name)
+        target.select(database)
+
     def _unsupported(self, source: Server, keys: list[str]) -> dict[str, str]:
         return unsupported_keys(source, keys) if self.skips_types else {}
 
@@ -212,6 +218,7 @@ class ScanMigration:
         for database in counts:
             has_keys = [database in source.key_counts() for source in sources]
             for keys in target.scan(database, self.pacer):
+                self._begin_batch(target, database)
                 by_node: dict[int, list[str]] = {}
                 for key in _data_keys(database, keys):
                     slot = key_slot(key.encode(errors="surrogateescape"))
@@ -226,6 +233,7 @@ class ScanMigration:
     @contextmanager
     def _servers(self) -> Iterator[tuple[Sequence[Server], Server]]:
         with connected(self.topology.primaries) as sources, Server(self.target) as target:
+            require_no_restart(sources, self._run_ids)
             try:
                 yield sources, target
             except MigrationError as error:

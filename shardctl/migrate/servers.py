@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -58,7 +59,24 @@ class Server(Client):
     def __init__(self, target: Target) -> None:
         self.address = target
         self._database = 0
+        self._run_id = ""
         super().__init__(target, exact=True)
+
+    def identify(self) -> str:
+        """Return the server's run ID. From now on, reconnect if it closes the idle connection."""
+        self._run_id = self.info("server").get("run_id", "")
+        return self._run_id
+
+    def _exchange(self, commands: Sequence[Sequence[str | bytes]]) -> list[Any]:
+        if self._run_id and not self._pending:
+            (events := select.poll()).register(self._socket, select.POLLIN)
+            if events.poll(0):  # no reply is due, so the server has closed the connection
+                with type(self)(self.address) as new:
+                    if new.identify() != self._run_id:
+                        raise ConnectionError("the server has restarted or failed over")
+                    new.select(self._database)
+                    self._socket, new._socket = new._socket, self._socket
+        return super()._exchange(commands)
 
     @property
     def local_host(self) -> str:
@@ -188,6 +206,16 @@ class Source(Server):
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
         with blaming(self.address):
             return super().pipeline(commands)
+
+
+def require_no_restart(sources: Sequence[Server], run_ids: dict[Target, str]) -> None:
+    """Record the sources in `run_ids`, and raise MigrationError if one has restarted since."""
+    for source in sources:
+        if run_ids.setdefault(source.address, run_id := source.identify()) != run_id:
+            raise MigrationError(
+                f"Source {source.address} has restarted or failed over, and may have lost data. "
+                "Check it before you run this command again, which overwrites the target's copy."
+            )
 
 
 @contextmanager

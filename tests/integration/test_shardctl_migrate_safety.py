@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+from contextlib import ExitStack
 
+import click
 import pytest
 
 from shardctl.migrate import completion as migrate_completion
 from shardctl.migrate import relay as migrate_relay
 from shardctl.migrate import role as migrate_role
 from shardctl.migrate import search as migrate_search
+from shardctl.migrate import sync as migrate_sync
 from shardctl.migrate.budget import Budget
+from shardctl.migrate.copy import Copier
+from shardctl.migrate.report import Report
+from shardctl.migrate.servers import SourceChanged
 from tests.sentinel.fleet import Fleet, fields
 from tests.support.durable import started
 from tests.support.migrations import AT_ONCE, migrate, run
@@ -21,6 +27,7 @@ from tests.support.servers import Oracle
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 MODES = ["--mode=replica", "--mode=scan"]
+RELAY = "--relay-host=127.0.0.1"
 SCAN = ("--mode=scan", "--yes")
 
 
@@ -270,3 +277,98 @@ def test_a_full_spool_disk_stops_the_migration_and_is_named(source, target, monk
     assert "No space left on device. Set TMPDIR to a larger disk." in text
     assert info(target, "replication")["role"] == "master"
     assert run(source, "INCR during") == b"2"
+
+
+def at_the_prompt(monkeypatch, event):
+    """Call `event` while the first question is open, and answer yes to all questions."""
+    events = [event]
+
+    def confirm(_):
+        if events:
+            events.pop()()
+        return True
+
+    monkeypatch.setattr(click, "confirm", confirm)
+
+
+@pytest.mark.parametrize("step", ["settings", "copy", "comparison", "repair", "resync"])
+def test_a_run_that_was_overtaken_leaves_the_target_alone(source, target, monkeypatch, step):
+    mode = {"settings": MODES[0], "resync": RELAY}.get(step, MODES[1])
+
+    def overtake(*_):
+        monkeypatch.undo()
+        assert "Done." in migrate(source, target, mode, "--yes")
+        run(target, "MSET a new later new")
+        if step == "resync":
+            raise SourceChanged("The link broke.")
+        return 0, []
+
+    if step == "settings":
+        run(source, "CONFIG SET maxmemory 1gb")
+        monkeypatch.setattr(Report, "is_interactive", True)
+    if step in ("copy", "repair"):
+        monkeypatch.setattr(Copier, step, overtake)
+    else:
+        at_the_prompt(monkeypatch, overtake)
+    assert "another run" in migrate(source, target, mode, answer="y\n", code=1)
+    assert (run(target, "MGET a later"), run(target, "DBSIZE")) == ([b"new", b"new"], b"4")
+
+
+@pytest.mark.parametrize("mode", [*MODES, RELAY])
+def test_a_source_that_restarts_empty_stops_the_migration(source, target, monkeypatch, mode):
+    with ExitStack() as stack:
+
+        def restart():
+            empty = Oracle(*AT_ONCE)
+            empty.port = source.port
+            source.kill()
+            stack.enter_context(started(empty))
+            if mode == RELAY:
+                raise SourceChanged("The link broke.")
+
+        at_the_prompt(monkeypatch, restart)
+        assert "has restarted" in migrate(source, target, mode, code=1)
+        if mode != "--mode=replica":  # a direct replica syncs again by itself
+            assert run(target, "MGET a b c") == [b"1", b"2", b"3"]
+
+
+def test_the_fence_of_an_earlier_run_is_recognized(source, target):
+    run(source, "CONFIG SET min-replicas-to-write 1000000")
+    report = json.loads(migrate(source, target, "--yes", "--json"))
+    assert "earlier cutover" in str(report["findings"])
+    run(source, report["undo"])
+    assert run(source, "SET a 2") == b"OK"
+
+
+def test_scan_reopens_connections_that_were_closed_while_idle(source, target, monkeypatch):
+    real = Copier.repair
+
+    def repair(*arguments):
+        run(source, "CLIENT KILL TYPE normal")
+        return real(*arguments)
+
+    run(source, "MOVE a 5")
+    at_the_prompt(monkeypatch, lambda: run(source, "MOVE b 5"))
+    monkeypatch.setattr(Copier, "repair", repair)
+    assert "All 3 keys" in migrate(source, target, "--mode=scan")
+    assert "db5:keys=2," in target.info("keyspace")
+
+
+def test_scan_is_not_done_while_the_target_exceeds_maxmemory(source, target):
+    run(target, "CONFIG SET maxmemory-policy noeviction")
+    run(source, "DEBUG POPULATE 100 key 100000")
+    run(source, "CONFIG SET maxmemory 5mb")
+    output = migrate(source, target, *SCAN, "--copy-config", code=1)
+    assert "exceeds the target's maxmemory" in output
+    run(target, "CONFIG SET maxmemory 0")
+    assert "Done." in migrate(source, target, *SCAN)
+
+
+def test_the_copy_of_a_failed_sync_does_not_prevent_the_next(source, target, monkeypatch):
+    def wait_and_fail(*arguments):
+        monkeypatch.undo()
+        migrate_sync._wait_for_link(*arguments)
+        raise SourceChanged("The link broke.")
+
+    monkeypatch.setattr(migrate_sync, "_wait_for_link", wait_and_fail)
+    assert json.loads(migrate(source, target, RELAY, "--yes", "--json"))["resyncs"] == 1
