@@ -176,3 +176,11 @@ def test_workers_do_not_load_numpy(server):
     assert server.worker_pids()
     for pid in server.worker_pids().values():
         assert "numpy" not in loaded_code([pid])
+
+
+def test_apply_skips_the_rows_after_a_limit(server):
+    query = "FT.AGGREGATE items * APPLY @n*2 AS m APPLY @m+1 AS n LIMIT"
+    with server.client() as client:
+        client.call("HDEL", KEYS[2], "n")
+        assert ask(client, query, 1, 1) == ["25", ["n", "3", "m", "2"]]
+        assert client.call(*query.split(), 1, 2).startswith(b"-")

@@ -20,6 +20,7 @@ from shards.modules.search.query.options import Arguments, QueryOptions
 if TYPE_CHECKING:
     from shards.modules.search.schema.definition import Definition
 
+EARLY_LIMIT_MAX = 1000  # the steps after a LIMIT run in the worker, rather than on all shards
 STEPS_MAX = 128
 PROPERTIES_MAX = 64
 """The limit on properties per SORTBY or GROUPBY, and on reducers per GROUPBY."""
@@ -84,6 +85,7 @@ class Plan:
             expression = Expression(source, self.options.params)
             self.steps[at] = Filter(expression) if name is None else Apply(expression, name)
         self._limit_sorts()
+        self._limit_early()
 
     def resolve(self, yielded: Iterable[bytes], definition: Definition) -> Layout:
         """Return the columns that the pipeline loads from documents, and those that it returns.
@@ -280,6 +282,15 @@ class Plan:
             if isinstance(step, Arrange) and step.end is None:
                 step.end = SORTED_ROWS_DEFAULT
             if isinstance(step, Arrange | Group):
+                return
+
+    def _limit_early(self) -> None:
+        """Move a LIMIT before the APPLY steps that start the pipeline, which keep every row."""
+        for at, step in enumerate(self.steps):
+            rows = step.end if isinstance(step, Arrange) and not step.keys else None
+            if rows and rows <= EARLY_LIMIT_MAX:
+                self.steps.insert(0, self.steps.pop(at))
+            if not isinstance(step, Apply):
                 return
 
 
