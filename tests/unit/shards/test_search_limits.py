@@ -13,7 +13,7 @@ from protocol.errors import CommandError
 from shards.modules.json.document import Document
 from shards.modules.json.path import compile_path
 from shards.modules.search.expressions.escapes import unescape
-from shards.modules.search.query import limits
+from shards.modules.search.query import cache, limits
 from tests.support.search import SearchShard
 
 USERS = ("bob", "bob ", " bob", "al", "al bob", "b*b", " ")
@@ -144,3 +144,14 @@ def test_only_punctuation_and_whitespace_are_unescaped():
     text = "\\-\\ \\\\\\a\\1\\_\\é\\".encode()
     assert unescape(text) == "- \\\\a\\1_\\é\\".encode()
     assert unescape(text, any_character=True) == "- \\\\a\\1_é\\".encode()
+
+
+def test_a_long_list_of_tags_is_parsed_once(shard, monkeypatch):
+    parsed, parser = [], cache.Parser
+    monkeypatch.setattr(cache, "Parser", lambda *args: parsed.append(args) or parser(*args))
+    query = "@u:{" + "".join(f"user{n}|" for n in range(500)) + "al bob | bob |$p}"
+    for _ in range(2):
+        assert search(shard, query.replace("$p", "x")) == {"al bob", "bob"}
+    assert len(parsed) == 1
+    for user in "al", "b*b":
+        assert search(shard, query, user) == {"al bob", "bob", user}

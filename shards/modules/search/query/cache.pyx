@@ -33,19 +33,21 @@ cdef class Cache:
         self.size += size + ENTRY_BYTES
 
 
-cdef Cache trees = Cache(), option_lists = Cache()
+cdef Cache short_trees = Cache(), option_lists = Cache()
+cdef Cache long_trees = Cache()     # for a query's later rounds, without displacing the short ones
 
 
 def syntax_tree(bytes query not None, options):
     """The parsed query. Raises CommandError."""
     cdef dict params = options.params
+    cdef Cache trees = short_trees if len(query) <= TEXT_BYTES_MAX else long_trees
     key = query, options.dialect
     cached = trees.entries.get(key)
     if cached is not None and all([name in params for name in cached[1]]):
         return cached[0]
     parser = Parser(query, params, options.dialect)
     tree = parser.query()
-    if len(query) <= TEXT_BYTES_MAX and not parser.has_values:
+    if len(query) <= CACHED_BYTES_MAX and not parser.has_values:
         trees.put(key, (tree, parser.vectors), len(query))
     return tree
 

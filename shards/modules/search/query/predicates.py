@@ -24,6 +24,7 @@ from shards.modules.search.query.scanner import (
 from shards.modules.search.schema.parser import WEIGHT_MAX
 
 TAG_END = rb"(?=\s*+[|}])"
+ONE_WORD_TAG = re.compile(rb"[\w-]++%b" % TAG_END)
 QUOTED_TAG = re.compile(rb"(w|\*?)(%b)(\*?)%b" % (QUOTED.pattern, TAG_END), re.DOTALL)
 PARAMETER_TAG = re.compile(rb"(\*?)\$(%b)(\*?)%b" % (WORD_SOURCE, TAG_END), re.DOTALL)
 PARAMETER = re.compile(rb"\$[A-Za-z_]\w*")
@@ -53,6 +54,8 @@ def tag(scanner: Scanner) -> bytes | nodes.Pattern:
 
     A misplaced `*`, as in `{a*b}`, is an error, so that a filter cannot match more than intended.
     """
+    if found := scanner.match(ONE_WORD_TAG):
+        return found[0]
     if found := scanner.match(QUOTED_TAG, b"w*'\""):
         before, text, after = found[1], found[2][1:-1], found[3]
         if before == b"w" and not after:
