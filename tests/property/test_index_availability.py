@@ -95,7 +95,8 @@ def test_masked_documents_cause_no_further_eviction(shard):
     shard.shard.call("DEL", *range(200))
     shard.catalog.run_slice(0)
     assert len(shard.catalog.find(b"i").live) > 190
-    assert limit.search_bytes < before / 2
+    fixed = shard.catalog.find(b"i").definition.memory
+    assert limit.search_bytes - fixed < (before - fixed) / 2
 
 
 def test_many_new_indexes_share_their_scans(shard, monkeypatch):

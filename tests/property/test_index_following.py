@@ -17,6 +17,7 @@ from shards.execution.undo.undo import Undo
 from shards.modules.search.index import catalog, follower, scan
 from shards.modules.search.index.access import open_index
 from shards.modules.search.schema.parser import create_command, parse_create
+from shards.modules.search.vectors import graph
 from tests.support.resp_client import parse
 from tests.support.rollbacks import OWNED, new_shard, run_script
 from tests.support.slots import slot
@@ -268,11 +269,12 @@ def test_a_build_goes_before_linking_vectors(monkeypatch):
     The keys come first because queries have to wait for them. Queries do not need the graph, since
     they can scan the vectors that it lacks.
     """
+    monkeypatch.setattr(graph, "WIDTH_MIN", 1)
     shard, clock = new_shard(), iter(range(1 << 60))
     for module in (follower, catalog):
         monkeypatch.setattr(module, "monotonic", lambda: next(clock))
     for number in range(100):
-        shard.call("HSET", number, "v", bytes([number]))
+        shard.call("HSET", number, "v", bytes([number + 1]))
     schema = "v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2"
     assert shard.call("FT.CREATE", "i", "SCHEMA", *schema.split()) == b"+OK\r\n"
     search = shard.context.search

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import mmap
 import os
 import random
 import subprocess
@@ -357,3 +358,48 @@ def test_selection_kernels_agree_with_sorting():
         for allowed in (BitMap(), BitMap([0]), BitMap([3, 17]), BitMap(range(0, 900, 2))):
             expected = np.isin(owners, list(allowed)).nonzero()[0].tolist()
             assert rows.allowed_positions(owners, allowed).tolist() == expected
+
+
+def test_a_small_index_counts_its_page_and_builds_no_graph():
+    field = create("HNSW")
+    for document in [*range(8)] * 2:
+        field.add(document, [blob(field, [1, 2, 3, document])])
+        assert not field.work()
+        assert 0 < field.memory() - mmap.PAGESIZE < 4096
+        field.remove(document)
+    for document in range(graph.WIDTH_MIN):
+        field.add(document, [blob(field, [1, 2, 3, document])])
+    assert field.backlog == graph.WIDTH_MIN
+    assert field.memory() > 64 << 10
+    settle(field)
+    field.check()
+
+
+def test_zero_vectors_do_not_hide_the_others():
+    vectors = np.random.default_rng(1).standard_normal((1300, 64), np.float32)
+    vectors[::10] = 0
+    field, flat = create("HNSW", dim=64, extra="EF_CONSTRUCTION 40"), create("FLAT", dim=64)
+    for index in field, flat:
+        for document, vector in enumerate(vectors):
+            index.add(document, [vector.tobytes()])
+        index.add(2000, [vectors[0].tobytes(), (-vectors[1]).tobytes()])
+        index.add(2001, [vectors[0].tobytes(), vectors[2].tobytes()])
+        index.remove(10)
+        index.remove(2001)
+    settle(field)
+    field.check()
+    for query in map(bytes, [*vectors[:30], -vectors[1]]):
+        for allowed in None, BitMap(range(25)):
+            assert field.knn(query, 1, allowed, NEVER) == flat.knn(query, 1, allowed, NEVER)
+        assert field.within(query, 1, None, NEVER) == flat.within(query, 1, None, NEVER)
+
+
+@pytest.mark.parametrize("algorithm", ["FLAT", "HNSW"])
+@pytest.mark.parametrize("copies", [1, 3])
+def test_many_ties_are_cut_by_key(algorithm, copies):
+    field, keys = create(algorithm, dim=1), [b"%03d" % (500 - n) for n in range(500)]
+    for document in range(500):
+        field.add(document, [blob(field, [1 if document < 2 else 2])] * copies)
+    found = dict(field.knn(blob(field, [0]), 5, None, NEVER, keys=keys))
+    assert found.keys() >= {0, 1, 497, 498, 499}
+    assert len(found) < 20

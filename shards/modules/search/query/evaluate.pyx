@@ -157,7 +157,7 @@ cdef class Evaluator:
         keys = self.index.keys
         found = self.field_index(node.field, "VECTOR").knn(
             self.options.params[node.parameter], node.count, allowed(self, among), self.deadline,
-            node.attributes)
+            node.attributes, keys)
         cdef list rows = sorted([(distance, keys[doc_id], doc_id) for doc_id, distance in found])
         return {row[2]: row[0] for row in rows[:node.count]}
 

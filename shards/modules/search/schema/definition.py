@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 FieldType = Literal["TAG", "NUMERIC", "GEO", "TEXT", "VECTOR"]
 
+INDEX_BYTES: Final = 6000
 FIELD_BYTES: Final = 2000
 WORD_BYTES: Final = 200
 DEFAULT_LANGUAGE: Final = "english"
@@ -95,9 +96,8 @@ class Definition:
     def memory(self) -> int:
         """An estimate of the bytes that an index takes before it has any documents."""
         words = *self.prefixes, *(self.stopwords or ()), self.name, self.filter or b""
-        return sum(WORD_BYTES + len(word) for word in words) + sum(
-            FIELD_BYTES + len(field.identifier) + len(field.name) for field in self.fields
-        )
+        fields = sum(FIELD_BYTES + len(field.identifier) + len(field.name) for field in self.fields)
+        return INDEX_BYTES + sum(WORD_BYTES + len(word) for word in words) + fields
 
     @cached_property
     def _by_name(self) -> dict[bytes, Field]:

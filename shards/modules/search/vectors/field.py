@@ -79,12 +79,13 @@ class VectorIndex:
         allowed: AbstractBitMap | None,
         deadline: Deadline,
         attributes: Mapping[str, bytes] | None = None,
+        keys: list[bytes] | None = None,
     ) -> list[tuple[int, float]]:
         """Return (document ID, distance) for the `k` documents nearest to the vector `blob`.
 
         The result can exceed `k`, because it includes all ties for the last place. Only documents
         in `allowed` are considered, or all if it is None. `attributes` are the query's tuning
-        options, such as EF_RUNTIME.
+        options, such as EF_RUNTIME. Given each document's key in `keys`, it may omit losing ties.
         """
         vector = self._query(blob)
         if attributes != self._attributes:
@@ -92,7 +93,7 @@ class VectorIndex:
             self._attributes = attributes
         if k <= 0:
             return []
-        probe = Probe(vector, k, math.inf, allowed, self._tuning, deadline)
+        probe = Probe(vector, k, math.inf, allowed, self._tuning, deadline, keys)
         # The caller breaks ties by key, so that the result does not depend on the shard count.
         return list(self._algorithm.search(probe).items())
 

@@ -25,19 +25,21 @@ class Probe:
     allowed: AbstractBitMap | None
     tuning: Tuning
     deadline: Deadline
+    keys: list[bytes] | None = None
 
     def select(self, owners: Integers, distances: Distances) -> dict[int, float]:
         """Pick the query's results from candidate vectors, as {document ID: distance}.
 
         Candidate i belongs to the document `owners[i]`, and is `distances[i]` away from the query.
         The results are ordered nearest first, and each document counts with its nearest vector. A
-        KNN query gets its `k` documents, plus any that tie for the last place.
+        KNN query gets its `k` documents, plus any that tie for the last place. Given `keys`, the
+        key of each document, it may leave out those whose keys lose the tie.
         """
         if self.k is None:
             return nearest_owners(owners, distances, 0, self.radius)
         rows = self.k
         while True:
-            found = nearest_owners(owners, distances, rows, self.radius)
+            found = nearest_owners(owners, distances, rows, self.radius, self.keys)
             if len(found) >= self.k or rows >= len(distances):
                 break
             self.deadline.check()

@@ -20,6 +20,7 @@ WIDTH_MAX = 4096  # a traversal cannot be interrupted, so wider searches scan in
 WIDTH_COST = 16  # one more candidate costs about as much as scanning this many rows
 LOOKUPS_PER_REUSE = 3
 NODE_OVERHEAD_BYTES = 88
+GRAPH_OVERHEAD_BYTES = 64 << 10  # USearch allocates about this much for its first few nodes
 
 METRICS = {"L2": MetricKind.L2sq, "IP": MetricKind.IP, "COSINE": MetricKind.Cos}
 SCALARS = {
@@ -64,12 +65,18 @@ class Graph:
             enable_key_lookups=True,  # required for removing nodes
         )
 
+    @property
+    def is_small(self) -> bool:
+        """Whether there are too few vectors for any traversal, so that they need no links."""
+        return self.rows.count < WIDTH_MIN
+
     def memory(self) -> int:
         """Return the bytes used by the vectors and their graph nodes. O(1).
 
         A vector that is still queued for insertion counts as if it already had its node.
         """
-        return self.rows.memory() + self.rows.count * self._node_bytes
+        nodes = 0 if self.is_small else GRAPH_OVERHEAD_BYTES + self.rows.count * self._node_bytes
+        return self.rows.memory() + nodes
 
     def add(self, document: int, blobs: list[bytes]) -> None:
         """Store a document's vectors, and queue them for insertion into the graph.
@@ -80,7 +87,7 @@ class Graph:
         self.rows.add(document, blobs)
         for row in self.rows.documents[document]:
             self.unlinked.add(row)
-            if row < count:  # it reuses a deleted vector's row and node
+            if row < count and not self.is_small:  # it reuses a deleted vector's row and node
                 self._rewritten.add(row)
                 self.repairs_due = min(self.repairs_due + 1, count)
                 self.lookups_due = min(self.lookups_due + LOOKUPS_PER_REUSE, 2 * count)

@@ -8,10 +8,12 @@ then it is freed. Meanwhile, queries search both graphs.
 from __future__ import annotations
 
 import numpy as np
+from pyroaring import BitMap
 
 from shards.modules.search.vectors.flat import Probe
 from shards.modules.search.vectors.graph import Graph
-from shards.modules.search.vectors.space import Space
+from shards.modules.search.vectors.rows import Rows
+from shards.modules.search.vectors.space import Distances, Integers, Space
 
 DEAD_ROWS_MIN = 64  # fewer deleted vectors are not worth building a new graph
 MOVES_PER_REMOVAL = 2
@@ -24,33 +26,48 @@ class Hnsw:
 
     `add` only stores and queues a vector, and `work` later inserts it into the graph. Queries also
     scan the queue, so a new vector can be found at once.
+
+    With L2, zero vectors, which are common placeholders, stay out of the graph. The origin is often
+    every vector's nearest neighbour, and links to it would displace all others.
     """
 
     def __init__(self, space: Space) -> None:
         self._space = space
         self._current = Graph(space)
         self._retired: Graph | None = None
+        self._zero = bytes(space.blob_bytes) if space.params.metric == "L2" else None
+        self._at_origin = BitMap()  # the documents that have a zero vector
+        self._origin = Rows(space)  # holds one copy for them all
 
     @property
     def backlog(self) -> int:
         """The number of vectors that await insertion into the graph."""
-        return len(self._current.unlinked)
+        return 0 if self._current.is_small else len(self._current.unlinked)
 
     def add(self, document: int, blobs: list[bytes]) -> None:
         """Store a document's vectors, and queue them for insertion into the graph.
 
         Amortized O(their size).
         """
-        self._current.add(document, blobs)
+        if self._zero and self._zero in blobs:
+            if not self._origin.count:
+                self._origin.add(0, [self._zero])
+            self._at_origin.add(document)
+            blobs = [blob for blob in blobs if blob != self._zero]
+        if blobs:
+            self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
         """Remove a document's vectors from the index. O(vectors removed or moved)
 
         If the graph is being rebuilt, this also moves a few other documents to the new graph.
         """
+        self._at_origin.discard(document)
         graph = self._current
         if self._retired and document in self._retired.rows.documents:
             graph = self._retired
+        elif document not in graph.rows.documents:
+            return
         removed = len(graph.rows.documents[document])
         graph.remove(document)
         # Advance the rebuild here too, so that memory stays bounded on a shard that is never idle.
@@ -82,15 +99,20 @@ class Hnsw:
         for _ in range(min(self.backlog // BACKLOG_ROWS_PER_LINK, LINKS_PER_QUERY_MAX)):
             probe.deadline.check()
             self._current.link_next()
-        found = self._current.candidates(probe)
-        if not (self._retired and self._retired.rows.documents):
-            return probe.select(*found)
-        owners, distances = zip(found, self._retired.candidates(probe), strict=True)
+        found = [self._current.candidates(probe)]
+        if self._retired and self._retired.rows.documents:
+            found.append(self._retired.candidates(probe))
+        if self._at_origin:
+            found.append(self._zero_candidates(probe))
+        if len(found) == 1:
+            return probe.select(*found[0])
+        owners, distances = zip(*found, strict=True)
         return probe.select(np.concatenate(owners), np.concatenate(distances))
 
     def memory(self) -> int:
         """Bytes in use. O(1)."""
-        return self._current.memory() + (self._retired.memory() if self._retired else 0)
+        retired = self._retired.memory() if self._retired else 0
+        return self._current.memory() + retired + self._origin.memory()
 
     def check(self) -> None:
         """Assert the invariants. O(rows)."""
@@ -101,6 +123,11 @@ class Hnsw:
             assert rows.documents.keys().isdisjoint(self._retired.rows.documents)
         else:
             assert rows.dead <= max(rows.live, DEAD_ROWS_MIN)
+
+    def _zero_candidates(self, probe: Probe) -> tuple[Integers, Distances]:
+        ids = self._at_origin if probe.allowed is None else self._at_origin & probe.allowed
+        _, distance = self._origin.scan(probe.vector, None, probe.deadline)
+        return np.asarray(ids.to_array(), np.int64), distance.repeat(len(ids))
 
     def _retire_if_sparse(self) -> None:
         rows = self._current.rows

@@ -20,5 +20,9 @@ def to_distances(
 ) -> None: ...
 def owned_by(owners: NDArray[np.int64], documents: array[int]) -> bytes: ...
 def nearest_owners(
-    owners: NDArray[np.int64], distances: NDArray[np.float64], rows: int, radius: float
+    owners: NDArray[np.int64],
+    distances: NDArray[np.float64],
+    rows: int,
+    radius: float,
+    keys: list[bytes] | None = None,
 ) -> dict[int, float]: ...

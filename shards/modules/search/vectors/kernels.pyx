@@ -1,5 +1,9 @@
 """The inner loops of vector search."""
 
+from shards.modules.search.arrays.columns import Coded, take
+from shards.modules.search.arrays.selection import leading
+
+from cpython.array cimport array, clone
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc
@@ -258,11 +262,29 @@ cdef double kth_smallest(const double *values, size_t count, size_t k) except? -
     return kth
 
 
+cdef size_t cut_ties(Neighbour *near, size_t count, size_t rows, double bound, list keys) except 0:
+    """Keep `rows` neighbours: those nearer than `bound`, and then those with the lowest keys."""
+    cdef array tied = clone(array("I"), count, False)
+    cdef size_t i, kept = 0
+    for i in range(count):
+        if near[i].distance < bound:
+            near[kept] = near[i]
+            kept += 1
+        else:
+            tied.data.as_uints[i - kept] = near[i].owner
+    del tied[count - kept:]
+    for owner in take(tied, leading([(Coded(tied, keys), False)], rows - kept)):
+        near[kept] = Neighbour(bound, owner)
+        kept += 1
+    return kept
+
+
 def nearest_owners(const int64_t[::1] owners not None, const double[::1] distances not None,
-                   size_t rows, double radius):
+                   size_t rows, double radius, list keys=None):
     """Each owner's lowest distance within `radius`, nearest first.
 
     Unless `rows` is 0, it considers only so many of the nearest rows, and all that tie with them.
+    If those are many, the owners' `keys` break the tie.
     """
     cdef size_t i, kept = 0, count = distances.shape[0]
     cdef dict found = {}
@@ -278,6 +300,8 @@ def nearest_owners(const int64_t[::1] owners not None, const double[::1] distanc
             if distances[i] <= radius:
                 near[kept] = Neighbour(distances[i], owners[i])
                 kept += 1
+        if keys is not None and 0 < rows < kept // 2:
+            kept = cut_ties(near, kept, rows, radius, keys)
         qsort(near, kept, sizeof(Neighbour), by_distance)
         for i in range(kept):
             found.setdefault(near[i].owner, near[i].distance)
