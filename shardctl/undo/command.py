@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from protocol.settings.words import text_of
-from shardctl.common.client import Client, ServerError, Target
+from protocol.settings.words import bytes_of, text_of
+from shardctl.common.client import Client, ServerError, Target, as_dict
 from shardctl.common.escaping import printable
 from shardctl.common.local_path import Location
 from shardctl.common.options import print_json, refuse, server_command
@@ -41,7 +41,11 @@ if TYPE_CHECKING:
     multiple=True,
     help="Restore only the keys that match this glob pattern. Can be repeated.",
 )
-@click.option("--overwrite", is_flag=True, help="Also replace keys and functions that exist now.")
+@click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Replace existing keys and, without --match or --into-db, functions.",
+)
 @click.option("--merge", is_flag=True, help="Add the backup's elements to keys that exist now.")
 @click.option(
     "--renumber",
@@ -220,13 +224,15 @@ def _restore(
         if _finish_interrupted(client, request):
             return result
         client.call("SELECT", "0")
+        is_whole = not (policy.patterns or into_db)  # or else existing definitions do not matter
         definitions = list(
             _definitions(
                 dataset,
                 client,
                 indexes=dataset.point.database in (None, 0) and not into_db,
                 functions=not before_flush,
-                overwrite=policy.mode == "overwrite",
+                overwrite=is_whole and policy.mode == "overwrite",
+                reject=result.reject if is_whole else lambda *_: None,
             )
         )
         operation.new_indexes = {words[1] for _, words in definitions if words[0] == "FT.CREATE"}
@@ -352,26 +358,59 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
 
 
 def _definitions(
-    dataset: Dataset, client: Client, *, indexes: bool, functions: bool, overwrite: bool
+    dataset: Dataset,
+    client: Client,
+    *,
+    indexes: bool,
+    functions: bool,
+    overwrite: bool,
+    reject: Callable[[str, ServerError], None],
 ) -> Iterator[tuple[str, list[str]]]:
     """Yield the commands that restore the backup's search indexes and function libraries.
 
     Each item is (label to show to the user, command). `indexes` and `functions` select which to
-    restore. `overwrite` replaces existing libraries.
+    restore. `overwrite` replaces existing libraries. `reject` is called for each index or library
+    that stays on the server with another definition.
     """
     from persistence.rdb.definitions import libraries_in, search_commands
     from shards.modules.definitions import current_definitions
 
     definitions = current_definitions(dataset.context)
+    conflict = ServerError("it exists with another definition")
     if indexes and (commands := search_commands(definitions)):
         existing = client.call("FT._LIST")
         for words in ([*map(text_of, command)] for command in commands):
             is_note = words[0] == "FT._RESTOREIFNX"
             if not is_note and (words[0] != "FT.CREATE" or words[1] not in existing):
                 yield " ".join(words[:2]), words
-    for code in map(text_of, libraries_in(definitions) if functions else ()):
+            elif not is_note and _index_differs(client, words):
+                reject(" ".join(words[:2]), conflict)
+    codes = [*map(text_of, libraries_in(definitions) if functions else ())]
+    loaded = client.optional("FUNCTION", "LIST", "WITHCODE") if codes and not overwrite else None
+    current = {one["library_name"]: one["library_code"] for one in map(as_dict, loaded or ())}
+    for code in codes:
         words = ["FUNCTION", "LOAD", *(["REPLACE"] if overwrite else [])]
-        yield " ".join([*words, code.splitlines()[0]]), [*words, code]
+        label = " ".join([*words, code.splitlines()[0]])
+        name = re.search(r"(?i)name=\W?(\w+)", label)
+        if name and current.get(name[1], code) != code:
+            reject(label, conflict)
+        else:
+            yield label, [*words, code]
+
+
+def _index_differs(client: Client, create: list[str]) -> bool:
+    """Return whether FT.INFO shows other keys or fields than the FT.CREATE `create` declares."""
+    from protocol.client.reply_reader import ReplyReader
+    from protocol.reply import Reply
+    from shards.modules.search.index.info import describe_definition, describe_field, write
+    from shards.modules.search.schema.parser import parse_create
+
+    definition = parse_create([*map(bytes_of, create)])
+    fields = [describe_field(one, 2) for one in definition.fields]
+    write(reply := Reply(), [describe_definition(definition), fields])
+    (expected,) = ReplyReader(text_of, ValueError, 1 << 40, 8).feed(reply.take())
+    info = as_dict(client.optional("FT.INFO", create[1]) or [])
+    return bool(info and [info["index_definition"], info["attributes"]] != expected)
 
 
 def _is_defined(client: Client, command: list[str], error: ServerError) -> bool:

@@ -17,7 +17,7 @@ from shardctl.common.render import human
 from shardctl.undo import staging
 from shardctl.undo.memory import MARGIN, index_bytes, read_room
 from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
-from shardctl.undo.renumbering import Renumbering
+from shardctl.undo.renumbering import Renumbering, prefix_of
 from shardctl.undo.writer import Writer
 
 NAMED_KEYS_MAX: Final = 20
@@ -96,6 +96,8 @@ class Operation:
         known = {each.counter for one in self.transfers for each in one.renumberings}
         for counter in set(policy.counters) - known:
             raise UndoError(f"the backup has no counter {text_of(counter)!r} such as 'jobs:id'")
+        if len({*map(prefix_of, known)}) < len(known):
+            raise UndoError("two counters number the same keys. Name only the one that issues IDs")
         wanted = [one for one in self.transfers if one.keys]
         spare = staging.spare_databases(client, self._reserved)
         self._pairs = list(zip(spare, wanted, strict=False))
@@ -130,9 +132,12 @@ class Operation:
         if self._why_unstaged or not staging.fits_one_commit(self.transfers, policy):
             yield GRADUAL.format(self._why_unstaged or BUSY)
         for each in (each for one in self.transfers for each in one.renumberings if each.last):
+            names = sorted(map(text_of, each.collections))
+            if len(names) > NAMED_KEYS_MAX:
+                names[NAMED_KEYS_MAX:] = [f"and {len(names) - NAMED_KEYS_MAX:,} more"]
             yield (
                 f"The backup's IDs 1 to {each.last} of {text_of(each.counter)!r} get new numbers, "
-                f"also in: {', '.join(sorted(map(text_of, each.collections))) or 'no collection'}"
+                f"also in: {', '.join(names) or 'no collection'}"
             )
         if conflicts:
             yield f"Keys that exist with another value: {len(conflicts):,}"
@@ -152,11 +157,13 @@ class Operation:
 
     def _restarted_counters(self) -> Iterator[bytes]:
         for one in self.transfers:
+            named = {prefix_of(each.counter): each.count for each in one.renumberings}
             for counter in one.counters[:NAMED_KEYS_MAX]:
-                if counter not in self._policy.counters:
-                    ids = Renumbering(one.values, counter, 0)
-                    if any(map(ids.is_numbered, one.values.keyspace.keys(one.values.database))):
-                        yield counter
+                ids = Renumbering(one.values, counter, 0)
+                if ids.count <= named.get(prefix_of(counter), 0):
+                    continue  # --renumber already covers these IDs
+                if any(map(ids.is_numbered, one.values.keyspace.keys(one.values.database))):
+                    yield counter
 
     def run(self, client: Client, request: str, result: Result) -> None:
         self.new_indexes = set()  # they exist by now
@@ -191,7 +198,7 @@ class Operation:
             for name, error in rejected.items():
                 with contextlib.suppress(ServerError):  # an ACL may deny the key altogether
                     writer.client.call("UNLINK", name)  # remove a partly written value
-                _reject(result, one, name, error)
+                self._reject(result, one, name, error)
         writer.check_memory(0)
         for commit in area.commit(request, len(result.conflicts) + result.rejected):
             result.count(commit)
@@ -216,12 +223,17 @@ class Operation:
             )
             for name, error in writer.write(one.target, keys).items():
                 if str(error).startswith("BUSYKEY"):
-                    result.restored, result.kept = result.restored - 1, result.kept + 1
+                    self._uncount(result, one, name)
+                    result.kept += 1
                     result.conflicts.append((one.target, text_of(name)))
                 else:
-                    _reject(result, one, name, error)
+                    self._reject(result, one, name, error)
 
+    def _uncount(self, result: Result, transfer: Transfer, name: bytes) -> None:
+        is_renamed = transfer.renamed.get(name.removeprefix(self._policy.prefix)) == name
+        result.renamed -= is_renamed
+        result.restored -= not is_renamed
 
-def _reject(result: Result, transfer: Transfer, name: bytes, error: ServerError) -> None:
-    result.restored -= 1
-    result.reject(f"key {text_of(name)!r} in database {transfer.target}", error)
+    def _reject(self, result: Result, transfer: Transfer, name: bytes, error: ServerError) -> None:
+        self._uncount(result, transfer, name)
+        result.reject(f"key {text_of(name)!r} in database {transfer.target}", error)

@@ -4,7 +4,7 @@ For example, an application numbers its jobs with the counter `jobs:id`. A flush
 so a new job gets ID 7 again. The old `jobs:7` and `jobs:7:*` are then restored under an unused ID.
 
 References to the old ID are updated too, in each list, set or sorted set under `jobs:` whose
-members are mostly IDs.
+members are mostly IDs. Where that guess would be wrong for BullMQ, the key's name decides.
 """
 
 from __future__ import annotations
@@ -16,7 +16,13 @@ from typing import Final
 from shardctl.backup.values import Command, Values
 
 COUNT: Final = re.compile(rb"0|[1-9][0-9]{0,17}")
-MEMBERS: Final = {b"RPUSH": slice(2, None), b"SADD": slice(2, None), b"ZADD": slice(3, None, 2)}
+MEMBERS: Final = {
+    **dict.fromkeys((b"RPUSH", b"SADD"), slice(2, None)),
+    **dict.fromkeys((b"ZADD", b"SETRANGE"), slice(3, None, 2)),
+}
+NOT_IDS: Final = re.compile(rb"(?s)marker|metrics:.*:data|.*:logs")
+DEDUPLICATION: Final = b"de:"
+"""BullMQ drops new jobs while such a string exists, and only the job that it names deletes it."""
 
 
 def counter_value(values: Values, key: bytes) -> int | None:
@@ -87,7 +93,9 @@ class Renumbering:
         return self._values.keyspace.exists(self._values.database, key)
 
     def _holds_reissued_ids(self, key: bytes) -> bool:
-        if self._values.type(key) not in (b"list", b"set", b"zset"):
+        kind, suffix = self._values.type(key), key.removeprefix(self._prefix)
+        is_collection = kind in (b"list", b"set", b"zset") and not NOT_IDS.fullmatch(suffix)
+        if not (is_collection or (kind == b"string" and suffix.startswith(DEDUPLICATION))):
             return False
         majority, is_affected = 0, False
         for command in self._values.pieces(key, key):

@@ -609,3 +609,75 @@ def test_a_mistyped_id_does_not_select_an_earlier_flush(scene):
     put(scene.backup, snapshot_stem(A, 0, 1000), EMPTY_RDB)
     end = put_stream(scene.backup, A, 0, 1, "SET a 1; FLUSHALL; SET b 1; FLUSHALL")
     assert "no flush" in scene.undo("--flush", f"{A[:8]}-{end - 1}", code=1)
+
+
+def test_only_one_counter_renumbers_a_prefix(scene):
+    scene.flush_after("MSET q:id 3 q:pc 2 q:1 old q:2 old q:3 old")
+    scene.send("MSET q:id 1 q:pc 1 q:1 new")
+    digest, merge = scene.digest(), ("--merge", "--renumber")
+    assert "same keys" in scene.undo(*merge, "q:pc", "--renumber", "q:id", code=1)
+    assert "'q:id' looks like" in scene.undo(*merge, "q:pc", answer="n\n", code=1)
+    assert scene.digest() == digest
+    assert "looks like" not in scene.undo(*merge, "q:id")
+
+
+def test_renumbering_tells_the_ids_of_bullmq_from_its_other_numbers(scene):
+    scene.flush_after(
+        f"MSET q:id 2 q:pc 1 q:1 old q:2 old q:de:b 2; SET q:de:a 1 PXAT {LATER_MS}"
+        "; RPUSH q:1:logs 1; RPUSH q:metrics:failed:data 1; ZADD q:marker 5 1; SADD q:2:needs 1"
+    )
+    scene.send("MSET q:id 1 q:1 new")
+    scene.undo("--merge", "--renumber", "q:id")
+    client = scene.client
+    assert client.mget("q:3", "q:de:a", "q:de:b", "q:pc") == ["old", "3", "2", "1"]
+    assert client.pexpiretime("q:de:a") == LATER_MS
+    assert client.lpop("q:3:logs") == client.lpop("q:metrics:failed:data") == "1"
+    assert (client.zrange("q:marker", 0, -1), client.smembers("q:2:needs")) == (["1"], {"3"})
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "version"),
+    [
+        ("--overwrite --match a", 0, 2),
+        ("--overwrite --into-db 0:5", 0, 2),
+        ("--overwrite", 0, 1),
+        ("", 1, 2),
+    ],
+)
+def test_only_a_whole_undo_replaces_or_reports_a_changed_library(scene, options, code, version):
+    library = b"#!lua name=l\nredis.register_function('f', function() return %d end)"
+    data = encode([b"FUNCTION", b"LOAD", library % 1]) + encode([b"SET", b"a", b"1"])
+    put(scene.backup, snapshot_stem(A, 0, 1000), EMPTY_RDB)
+    time_ms = 1_700_000_000_000
+    put(scene.backup, segment_stem(A, 0, len(data), time_ms, [Mark(time_ms, A, len(data))]), data)
+    undo = "undo", scene.backup, "--at", time_ms // 1000, "--yes", "-p", scene.port
+    try:
+        for _ in ("missing", "equal"):
+            run(*undo, *options.split())
+            assert scene.client.fcall("f", 0) == 1
+        scene.client.function_load(library % 2, replace=True)
+        run(*undo, *options.split(), code=code)
+        assert scene.client.fcall("f", 0) == version
+    finally:
+        scene.client.function_flush()
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [("", ""), ("TEXT", "TAG"), ("DIM 2", "DIM 3"), ("a:", "b:")]
+)
+def test_an_index_with_another_definition_is_reported(scene, old, new):
+    index = (
+        "FT.CREATE i PREFIX 1 a: STOPWORDS 2 x y SCHEMA t TEXT "
+        "v VECTOR HNSW 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 EF_RUNTIME 7"
+    )
+    scene.flush_after(f"{index}; HSET a:1 t shoe")
+    scene.send(index.replace(old, new))
+    assert ("Skipped FT.CREATE i" in scene.undo(code=int(old != new))) == (old != new)
+    assert scene.client.exists("a:1")
+
+
+def test_a_rejected_key_does_not_count_as_renamed(scene, monkeypatch):
+    scene.flush_after("SET a old")
+    scene.send("SET a new")
+    monkeypatch.setattr(values, "dump", lambda *_: b"invalid")
+    assert "Restored 0 keys, kept 0, skipped" in scene.undo("--rename-conflicts", "old:", code=1)
