@@ -219,11 +219,14 @@ def restore(
     from persistence.aof.stored import AofName, choose_name, stored_names
     from persistence.files import layout, replacement, unloaded
     from persistence.files.mode_file import read_mode
+    from shardctl.backup.archive.objects import GROUP
     from shardctl.backup.point_in_time import is_archive
 
     for given in (appenddirname, appendfilename):
         if given is not None and (given in ("", ".", "..") or "/" in given):
             raise click.UsageError("--appenddirname and --appendfilename take a name, not a path")
+    if any(directory.glob(GROUP + "[0-9a-f]" * 16)):
+        refuse(f"{directory} holds a continuous backup. Restore into another directory.")
     require_stopped(directory)
     warn_if_member(directory)
     with failing_as("Restore"), replacement.staging(directory) as staged:

@@ -8,12 +8,16 @@ import tarfile
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
 
-from shardctl.backup.archive.stores import CHUNK_BYTES, S3, ArchiveError, S3Store, Store
+from shardctl.backup.archive.stores import (
+    BACKUP_STEM,
+    CHUNK_BYTES,
+    S3,
+    ArchiveError,
+    S3Store,
+    Store,
+)
 from shardctl.common.options import refuse
-
-BACKUP_STEM: Final = "backup.tar"
 
 
 @contextlib.contextmanager

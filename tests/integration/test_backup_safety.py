@@ -6,7 +6,9 @@ continue from a separate server that was started on a copy of the data.
 
 from __future__ import annotations
 
+import os
 import shutil
+import threading
 
 import pytest
 
@@ -18,11 +20,13 @@ from shardctl.backup.archive import (
     follower,
     receiver,
     segmenter,
+    upload_queue,
 )
 from shardctl.backup.archive.objects import Mark
 from shardctl.backup.archive.reader import Archive
 from shardctl.backup.archive.stores import ArchiveError, DirectoryStore, StoreError, open_store
 from shardctl.backup.point_in_time import Dataset
+from shardctl.storage.remote import upload_backup
 from tests.integration.test_released import FOLDER, untar
 from tests.support.backups import covered_second, following, run
 from tests.support.durable import ours, started
@@ -230,3 +234,41 @@ def test_undo_need_not_wait_for_an_idle_follower(
         assert Archive(open_store(archive)).latest.second <= second + 3
         run("undo", archive, "--before-flush", "--yes", "-p", server.port)
     assert call(server, "EXISTS", "a") == b":1\r\n"
+
+
+def test_retention_runs_while_the_store_and_the_spool_are_full(
+    start, archive, tmp_path, monkeypatch
+):
+    server, has_room, is_waiting = start(), threading.Event(), threading.Event()
+    put, await_uploads = DirectoryStore.put, destination.Destination.await_uploads
+
+    def put_if_room(store, name, file):
+        if name.endswith(".zst") and not has_room.is_set():
+            raise StoreError("No space left on device")
+        return put(store, name, file)
+
+    def wait(self):
+        is_waiting.set()
+        await_uploads(self)
+
+    monkeypatch.setattr(DirectoryStore, "put", put_if_room)
+    monkeypatch.setattr(upload_queue, "OBJECTS_MAX", 1)
+    monkeypatch.setattr(destination.Destination, "await_uploads", wait)
+    monkeypatch.setattr(destination, "prune", lambda *_: is_waiting.is_set() and has_room.set())
+    for name in ("abandoned", "active"):
+        (archive / f".partial-{name}").touch()
+    os.utime(archive / ".partial-abandoned", (0, 0))
+    with following(server.port, archive, tmp_path, retention=1):
+        until(lambda: any(archive.glob("snapshot-*")))
+    assert [one.name for one in archive.glob(".partial-*")] == [".partial-active"]
+
+
+def test_an_uploaded_plain_backup_is_not_followed_into(start, archive, tmp_path):
+    upload_backup(tmp_path, open_store(archive))
+    assert_refused(start(), archive, tmp_path, "plain backup")
+
+
+def test_nothing_is_restored_into_a_continuous_backup(archive):
+    (group := archive / admission.group_object("main")).touch()
+    assert "holds a continuous backup" in run("restore", archive, archive, "--force", code=1)
+    assert list(archive.iterdir()) == [group]

@@ -33,7 +33,15 @@ from shardctl.backup.archive.objects import (
 )
 from shardctl.backup.archive.retention import Verdicts, prune
 from shardctl.backup.archive.retention_setting import RetentionSetting
-from shardctl.backup.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
+from shardctl.backup.archive.stores import (
+    BACKUP_STEM,
+    PARTIAL,
+    S3,
+    ArchiveError,
+    Store,
+    StoreError,
+    sweep,
+)
 from shardctl.backup.archive.upload_queue import UploadQueue
 
 SLOW_RETRY_SECONDS: Final = 60.0
@@ -148,6 +156,8 @@ class Destination:
                 f"{self.store} holds the backup of another group than the spool {spool.path}. "
                 "Move the spool away, or choose another destination"
             )
+        if not groups and any(name.startswith(BACKUP_STEM) for name in names):
+            raise ArchiveError(f"{self.store} holds a plain backup")
         if not groups:  # test write access before making the server save a snapshot
             put_text(self.store, probe := f"{PARTIAL}{os.urandom(8).hex()}", "probe", spool.path)
             with contextlib.suppress(StoreError):
@@ -273,6 +283,8 @@ class Destination:
         # Delete expired objects first, because compaction fails in a full store.
         if time.monotonic() >= self._prune_at:
             try:
+                if not str(self.store).startswith(S3):
+                    sweep(Path(str(self.store)))
                 self._retention.sync(self.store, self.spool.path)
                 prune(self.store, now, self._retention.seconds, self.spool.path, self._verdicts)
                 pause, self._prune_backoff = PRUNE_SECONDS, 0

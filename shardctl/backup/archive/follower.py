@@ -121,5 +121,7 @@ class Follower:
 
     def _maintain(self) -> None:
         _, now = self._source.observed
-        if self._source.streaming == now.replid:
+        # A full store fills the spool, which stops the stream until retention has made room.
+        is_waiting = self.has_spooled and self.destination.replid == now.replid
+        if is_waiting or self._source.streaming == now.replid:
             self.destination.maintain(now)

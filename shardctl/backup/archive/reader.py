@@ -230,6 +230,7 @@ class Archive:
         failure = ArchiveError(f"{self.store} lacks part of the stream after {base.name}")
         while offset < mark.offset:
             if not (pieces := self._plan(offset, mark)):
+                self.raise_if_expired(base)
                 raise failure
             try:
                 for data in in_parallel(self._download, pieces):
@@ -238,6 +239,15 @@ class Archive:
             except (MissingError, CorruptError) as error:  # another object may have these bytes
                 failure = error
                 self._relist()
+
+    def raise_if_expired(self, base: Snapshot) -> None:
+        """Raise ArchiveError if retention has deleted `base` since the store was listed."""
+        names = list(self.store.names())
+        if base.name not in names and base.offset < expired_offsets(names).get(base.replid, 0):
+            raise ArchiveError(
+                f"the snapshot of {format_time(base.time_ms // 1000)} has expired during the "
+                "download. Raise the follower's --retention, and choose a time that --list shows"
+            )
 
     def _plan(self, offset: int, mark: Mark) -> list[tuple[Segment, int, int]]:
         """Choose the segments that cover the replication stream from `offset` to `mark.offset`.

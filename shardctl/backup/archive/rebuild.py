@@ -19,7 +19,7 @@ from protocol.errors import ProtocolError
 from protocol.resp import Scanner
 from shardctl.backup.archive.objects import Mark, Snapshot, format_time, unpack
 from shardctl.backup.archive.reader import Archive
-from shardctl.backup.archive.stores import CHUNK_BYTES, ArchiveError, StoreError
+from shardctl.backup.archive.stores import CHUNK_BYTES, ArchiveError, MissingError, StoreError
 
 FLUSHES: Final = (b"FLUSHALL", b"FLUSHDB")
 NOT_WRITES: Final = (b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH")
@@ -95,7 +95,9 @@ def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list
     try:
         with base.open("wb") as file:
             file.writelines(unpack(archive.store, snapshot.name))
-    except StoreError:
+    except StoreError as error:
+        if isinstance(error, MissingError):
+            archive.raise_if_expired(snapshot)
         raise
     except ArchiveError as error:
         catalog = archive.catalog

@@ -14,6 +14,8 @@ from typing import Any, Final, Protocol, TypeVar
 S3: Final = "s3://"
 CHUNK_BYTES: Final = 256 * 1024
 PARTIAL: Final = ".partial-"
+BACKUP_STEM: Final = "backup.tar"
+ABANDONED_SECONDS: Final = 3600
 RETRY_PAUSES_SECONDS: Final = (0.0, 0.25, 1.0, 2.0, 4.0)
 ALTERED: Final = "the store returned other bytes than were uploaded"
 QUOTE: Final = '"'
@@ -112,6 +114,14 @@ def scratch_file(directory: Path) -> Iterator[Path]:
         yield path
     finally:
         path.unlink(missing_ok=True)
+
+
+def sweep(directory: Path) -> None:
+    """Delete the scratch files that killed processes have left in `directory`."""
+    for path in directory.glob(f"{PARTIAL}*"):
+        with contextlib.suppress(OSError):
+            if time.time() - path.stat().st_mtime > ABANDONED_SECONDS:
+                path.unlink()
 
 
 def _equals(chunks: Iterable[bytes], path: Path) -> bool:

@@ -18,6 +18,7 @@ from shardctl.backup.archive.catalog import Catalog
 from shardctl.backup.archive.compaction import Compactor
 from shardctl.backup.archive.objects import PACKS, Branch, Mark, parse, put_text, unpack
 from shardctl.backup.archive.reader import Archive
+from shardctl.backup.archive.rebuild import rebuild
 from shardctl.backup.archive.retention import prune
 from shardctl.backup.archive.retention_setting import RetentionSetting
 from shardctl.backup.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
@@ -389,3 +390,19 @@ def test_the_audit_finds_the_last_state_that_can_be_restored(store, tmp_path, pr
         assert audit() is None
     else:
         assert audit().offset == next(parse([name])).start
+
+
+@pytest.mark.parametrize("has_expired", [True, False])
+def test_a_reader_tells_expiry_from_loss(store, tmp_path, has_expired):
+    server = Server(store, tmp_path)
+    server.run(20)
+    archive = Archive(store)
+    if has_expired:
+        server.run(300)
+    else:
+        store.objects.clear()
+    mark, message = archive.latest, "has expired" if has_expired else "no such object"
+    with pytest.raises(ArchiveError, match=message):
+        list(archive.stream(archive.base_of(mark), mark))
+    with pytest.raises(ArchiveError, match=message):
+        rebuild(archive, mark, tmp_path / "base", tmp_path / "incr", before_flush=False)
