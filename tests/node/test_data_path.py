@@ -329,3 +329,16 @@ def test_a_query_is_refused_unless_one_node_is_asked_for(ours: Side) -> None:
         assert [reply[:1] for _, reply in ours.run(queries)] == [b"*"] * 3
     finally:
         ours.run("CONFIG SET search-cluster-queries refuse; FLUSHALL")
+
+
+def test_a_rule_waits_while_a_migration_separates_its_series(ours: Side) -> None:
+    ours.run("TS.CREATE b; TS.CREATE {b}sum; TS.CREATERULE b {b}sum AGGREGATION sum 10")
+    ours.run("TS.ADD b 1 1")
+    with ours.open_slots():
+        assert ours.run("TS.ADD b 11 1")[0][1] == b":11\r\n"
+        ours.run("DEL {b}sum")  # as MIGRATE does
+        for line, reply in ours.run("TS.ADD b 21 1; TS.DEL b 0 5; TS.INFO b"):
+            assert reply.startswith(b"-TRYAGAIN"), line
+        assert ours.run("TS.ADD b 12 1")[0][1] == b":12\r\n"
+        assert ours.run("TS.RANGE b - +")[0][1].startswith(b"*3\r\n")
+        assert ours.run(f"CLUSTER SETSLOT {B} STABLE; TS.ADD b 21 1")[1][1] == b":21\r\n"

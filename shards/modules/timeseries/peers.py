@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
-from protocol.errors import CommandError
+from protocol.errors import TRY_AGAIN, CommandError
 from protocol.reply import Reply
 from protocol.slots import key_slot
 from shards.lane.context import NeedKeys
@@ -126,9 +126,23 @@ def admit(ctx: Context, keys: Iterable[bytes]) -> None:
         raise CommandError(AT_SHARD_PORT)
 
 
+def _require_on_node(ctx: Context, keys: list[bytes]) -> None:
+    """Raise TRYAGAIN if a slot migration may have put one of the linked `keys` on another node.
+
+    Such a series would look deleted, and miss the buckets that close meanwhile.
+    """
+    gate = ctx.runner.gate
+    if gate is None or ctx.replaying or ctx.keyspace.replica:
+        return
+    for key in keys:
+        if gate.refresh().is_open(key_slot(key)) and not ctx.runner.has_key(key):
+            raise CommandError(TRY_AGAIN)
+
+
 def admit_links(ctx: Context, links: bytes) -> None:
-    if not _plans and ctx.own_slots is not None:
-        admit(ctx, Links.unpack(links).peers)
+    if not _plans and (ctx.own_slots is not None or ctx.runner.gate is not None):
+        admit(ctx, keys := Links.unpack(links).peers)
+        _require_on_node(ctx, keys)
 
 
 def local_links(ctx: Context, key: bytes) -> bytes:
@@ -156,6 +170,7 @@ def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
         return []
     if not _plans:
         admit(ctx, keys)
+        _require_on_node(ctx, keys)
         for key in filter(partial(is_here, ctx), keys):
             ctx.meet(key)  # trigger lazy expiry: a replica sees an expired peer until its DEL
         return [local_links(ctx, key) for key in keys]
