@@ -470,3 +470,18 @@ def test_a_replica_batches_pipelined_reads_and_still_refuses_writes(own_server):
         assert messages() - before < len(reads)
         assert refusal.startswith(b"-READONLY")
         assert {*replies[1::2], last} == {client.call(*reads[1])}
+
+
+def test_deleting_an_ended_rule_frees_its_source_for_the_shard_port(own_server):
+    options = ("--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0")
+    primary, replica = own_server(shards=2, extra=options), own_server(shards=1)
+    with primary.client() as client, primary.node().client() as direct:
+        link(client)
+        follow(replica, primary)
+        run(client, f"TS.ADD {SOURCE} 1 1; DEL {FAR}; TS.CREATE {FAR}; TS.CREATE new")
+        run(client, f"TS.CREATERULE new {FAR} AGGREGATION max 10; TS.DELETERULE {SOURCE} {FAR}")
+        assert b"does not exist" in client.call("TS.DELETERULE", SOURCE, FAR)
+        ask(direct, "TS.ADD", SOURCE, 11, 1)
+        run(client, "TS.MADD new 1 7 new 11 1")
+        assert (samples(client, NEAR), samples(client, FAR)) == ([(0, 1)], [(0, 7)])
+        await_sync(primary, replica)

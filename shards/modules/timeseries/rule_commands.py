@@ -90,11 +90,20 @@ def create_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("TS.DELETERULE", arity=3, flags=F.WRITE | F.FAST | F.LINKED, keys=BOTH)
 def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a compaction rule, but not its destination. O(rules)"""
-    ours = peers.confirmed(ctx, args[1], Links.unpack(_open(ctx, args[1]).links))
-    if args[2] not in ours.destinations:
+    stored = Links.unpack(_open(ctx, args[1]).links)
+    ours = peers.confirmed(ctx, args[1], stored)
+    # A shard port cannot tell that a destination on another shard is gone, and keeps refusing the
+    # source. The stale rule must therefore be removable.
+    is_remote = ctx.settings.cluster_enabled and not peers.is_here(ctx, args[2])
+    if args[2] in ours.destinations:
+        others = tuple(rule for rule in ours.rules if rule.destination != args[2])
+        _relink(ctx, args, Links(None, others), Links(), b"ts.deleterule")
+    elif args[2] in stored.destinations and (is_remote or ctx.replaying or ctx.keyspace.replica):
+        peers.replicate(ctx, args)
+        creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())
+        ctx.changed(args[1], b"ts.deleterule:src")
+    else:
         raise error(b"compaction rule does not exist")
-    others = tuple(rule for rule in ours.rules if rule.destination != args[2])
-    _relink(ctx, args, Links(None, others), Links(), b"ts.deleterule")
     reply.ok()
 
 
