@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import marshal
+from itertools import chain
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
@@ -28,10 +29,18 @@ def payload(bulk: bytes) -> bytes:
     return bulk[bulk.index(b"\n") + 1 : -2]
 
 
+def parse_tags(reply: bytes) -> list[bytes]:
+    lines = reply.split(b"\r\n")
+    if len(lines) == 2 * int(lines[0][1:]) + 2:  # no tag contains a line break
+        return lines[2::2]
+    return [*map(payload, elements(reply) or ())]
+
+
 def merge_tags(args: list[bytes], replies: list[bytes]) -> bytes:
     """Merge the shards' FT.TAGVALS replies into one, with the tags deduplicated and sorted."""
-    tags = dict.fromkeys(tag for reply in replies for tag in elements(reply) or ())
-    return b"%b%d\r\n%b" % (replies[0][:1], len(tags), b"".join(sorted(tags, key=payload)))
+    merged = Reply(2)
+    merged.bulks(sorted(dict.fromkeys(chain.from_iterable(map(parse_tags, replies)))))
+    return replies[0][:1] + merged.take()[1:]  # a set in RESP3
 
 
 @command(

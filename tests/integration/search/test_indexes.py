@@ -444,3 +444,11 @@ def test_a_json_path_needs_no_dot_after_the_root(server: Shardis, path: str) -> 
     assert run(server, f"FT.SEARCH places @city:{{rome}} RETURN 1 {path}")[2] == expected
     assert run(server, f"FT.AGGREGATE places * LOAD 1 {path}")[1] == expected
     assert run(server, "JSON.GET place $city") == b'"oslo"'
+
+
+def test_tag_values_may_contain_line_breaks(client):
+    tags = [b"a", b"a\r\nb", b"b", b"c"]
+    client.pipeline([("HSET", f"doc:{n}", "color", tag) for n, tag in enumerate(tags * 2)])
+    assert ask(client, "FT.TAGVALS", "docs", "color") == tags
+    client.call("HELLO", 3)
+    assert client.call("FT.TAGVALS", "docs", "color").startswith(b"~4\r\n")
