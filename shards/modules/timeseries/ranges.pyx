@@ -67,6 +67,7 @@ cdef Sample neighbour(const Scan *scan, int64_t time, bint is_before) noexcept n
     cdef int64_t index = <int64_t>chunks_until(scan.series, time) - 1
     cdef Buffer samples = Buffer(NULL, 0, 0)
     cdef Sample sample, found = Sample(NONE, 0)
+    cdef const Chunk *chunk
     cdef size_t i, n
     if is_before:
         last = time - 1
@@ -76,7 +77,9 @@ cdef Sample neighbour(const Scan *scan, int64_t time, bint is_before) noexcept n
         first, index = max(first, time + 1), max(index, 0)
     while found.time == NONE and 0 <= index < scan.series.count:
         samples.used = 0
-        read_chunk(chunk_at(scan.series, index), first, last, &samples)
+        chunk = chunk_at(scan.series, index)
+        if has_time(scan.query, chunk.first_time, chunk.last.time):
+            read_chunk(chunk, first, last, &samples)
         n = samples.used // sizeof(Sample)
         for i in range(n):
             sample = (<Sample *>samples.data)[n - 1 - i if is_before else i]
@@ -193,8 +196,10 @@ cdef int cross_gap(Scan *scan, Sample next, bint is_inside) except -1:
             return 0
         else:
             first = scan.bucket.last + 1
-    elif scan.previous.time == NONE:
-        return 0
+    else:                       # this is the start of the range
+        scan.previous = outside(scan, not query.is_reversed)
+        if scan.previous.time == NONE:
+            return 0
     if not query.reports_empty or next.time == NONE:
         return 0
     if is_inside:
@@ -315,12 +320,11 @@ cdef int run_query(const Series *series, Query *query, const Sample *latest,
     if latest != NULL and latest.time > last_time(series) and (
             scan.start <= latest.time <= query.end):
         extra = latest[0]
-    scan.previous = outside(&scan, not query.is_reversed)
     if extra.time != NONE and query.is_reversed:
         consume(&scan, &extra, 1)
     scan_chunks(&scan)
     if extra.time != NONE and not query.is_reversed and scan.rows_left:
         consume(&scan, &extra, 1)
-    if query.width and scan.rows_left:
+    if query.width and scan.rows_left and (scan.is_open or query.reports_empty):
         cross_gap(&scan, outside(&scan, query.is_reversed), False)
     return 0
