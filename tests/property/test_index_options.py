@@ -176,6 +176,7 @@ def test_explain_uses_the_notation_of_redis(shard, query, expected):
     ("command", "error"),
     [
         ("FT.EXPLAIN i @z:{a}", b"Unknown field"),
+        ("FT.PROFILE i HYBRID QUERY SEARCH x", b"ERR FT.PROFILE HYBRID is not supported"),
         ("FT.TAGVALS i t", b"Not a tag field"),
         ("FT.TAGVALS i z", b"No such field"),
         ("FT.PROFILE i x QUERY a", b"No `SEARCH`"),

@@ -52,6 +52,8 @@ def as_query(args: list[bytes]) -> list[bytes]:
     if args[0] != b"FT.PROFILE":
         return args
     kind, at = args[2].upper(), 4 if args[3].upper() == b"LIMITED" else 3
+    if kind == b"HYBRID":
+        raise CommandError(b"ERR FT.PROFILE HYBRID is not supported")
     if kind not in (b"SEARCH", b"AGGREGATE"):
         raise CommandError(b"No `SEARCH` or `AGGREGATE` provided")
     if args[at].upper() != b"QUERY" or at + 1 == len(args):

@@ -93,3 +93,15 @@ def test_a_timeout_can_be_a_warning(client, command):
     client.call("HELLO", 3)
     assert client.call(*query).endswith(b"+warning\r\n*1\r\n+Timeout limit was reached\r\n")
     client.call("HELLO", 2)
+
+
+@pytest.mark.parametrize("tail", ["", "WITHCURSOR"])
+@pytest.mark.parametrize("query", ["wor* VSIM @v aaaa", "red VSIM @v aaaa FILTER wor*"])
+def test_a_hybrid_query_warns_of_cut_expansions(client, query, tail):
+    vector = "VECTOR", "FLAT", 6, "TYPE", "FLOAT32", "DIM", 1, "DISTANCE_METRIC", "L2"
+    ask(client, "FT.ALTER", "i", "SCHEMA", "ADD", "v", *vector)
+    ask(client, "HSET", "a", "t", "word1 word2")
+    for limit, warnings in (2, []), (1, [b"Max prefix expansions limit was reached"]):
+        ask(client, "CONFIG", "SET", "search-max-prefix-expansions", limit)
+        reply = ask(client, *f"FT.HYBRID i SEARCH {query} {tail}".split())
+        assert reply[reply.index(b"warnings") + 1] == warnings

@@ -14,6 +14,7 @@ from shards.modules.search.aggregate.plan import KEY, SCORE, CursorOptions
 from shards.modules.search.aggregate.rounds import Steps, keep, load, needs_survey
 from shards.modules.search.aggregate.table import ALL_FIELDS, KEYS, Name, Table
 from shards.modules.search.arrays.columns import MISSING, narrowed, row_range, to_list
+from shards.modules.search.query.limits import warning_array
 
 
 def similarity(distance: float, metric: str) -> float:
@@ -35,7 +36,9 @@ def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
     text_plan, vector_plan = plan.text_plan(), plan.vector_plan()
     statistics = (yield "hybrid survey", args) if needs_survey(text_plan) else None
     texts, vectors, metrics, layouts = zip(*(yield "hybrid", args, statistics), strict=True)
-    text, vector = finish(text_plan, texts).table, finish(vector_plan, vectors).table
+    by_text, by_vector = finish(text_plan, texts), finish(vector_plan, vectors)
+    text, vector = by_text.table, by_vector.table
+    warnings = b"+warnings\r\n" + warning_array([*by_text.warnings, *by_vector.warnings])
     vector[SCORE] = [similarity(one, metrics[0]) for one in to_list(vector[DISTANCE])]
     if plan.cursor is not None:
         # As in Redis, the two rankings are not fused: each gets its own cursor.
@@ -46,7 +49,7 @@ def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
         ):
             reply.status(name)
             reply.integer((yield from _cursor(plan, plan.cursor, table, alias)))
-        reply.raw(b"+warnings\r\n*0\r\n")
+        reply.raw(warnings)
         return reply.take()
     table, (sources, outputs) = _fuse(plan, text, vector), layouts[0]
     needed = plan.needed(0, outputs.values())
@@ -57,7 +60,7 @@ def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
     reply.raw(b"+total_results\r\n:%d\r\n+results\r\n" % result.total)
     reply.array(result.table.length)
     write_maps(reply, result)
-    reply.raw(b"+warnings\r\n*0\r\n+execution_time\r\n")
+    reply.raw(warnings + b"+execution_time\r\n")
     reply.double(1000 * (monotonic() - started))
     return reply.take()
 

@@ -51,8 +51,12 @@ def closing_entries(total: int, warnings: Iterable[bytes]) -> bytes:
 
     Empty and repeated warnings are left out.
     """
+    return b"+total_results\r\n:%d\r\n+warning\r\n%b" % (total, warning_array(warnings))
+
+
+def warning_array(warnings: Iterable[bytes]) -> bytes:
     lines = sorted({b"+%b\r\n" % warning for warning in warnings if warning})
-    return b"+total_results\r\n:%d\r\n+warning\r\n*%d\r\n%b" % (total, len(lines), b"".join(lines))
+    return b"*%d\r\n%b" % (len(lines), b"".join(lines))
 
 
 class Deadline:
