@@ -145,8 +145,11 @@ def test_automatic_spinning_leaves_room_on_small_machines_and_in_quotas() -> Non
 def test_a_loop_spins_only_while_it_expects_input(world: World) -> None:
     expectations = [True, True]
     world.fused.set_spin(100, lambda: bool(expectations and expectations.pop()))
-    for delay in range(1, 10):
-        world.loop.call_later(0.003 * delay, world.finish if delay == 9 else lambda: None)
+
+    def wait(times: int) -> None:
+        world.loop.call_later(0.003, *((wait, times - 1) if times else (world.finish,)))
+
+    wait(8)
     world.run()
     assert world.fused.spins <= 2
     assert not expectations
