@@ -39,7 +39,7 @@ class Clock:
         if not self.events:
             return False
         due_us, _, event = heapq.heappop(self.events)
-        self.now_us = max(self.now_us, due_us)
+        self.now_us = due_us if due_us > self.now_us else self.now_us
         event()
         return True
 

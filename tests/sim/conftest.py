@@ -1,4 +1,4 @@
-"""Gives slot migration and replication a simulated clock, so that a seed determines the run."""
+"""Simulates the clock and the free memory, so that a seed determines the run."""
 
 import itertools
 from types import SimpleNamespace
@@ -11,7 +11,7 @@ from replication.process import replicator
 from replication.replica import connection, link
 from router.control.replication import role
 from router.control.supervisor import requests
-from router.control.topology.slot_migration import copier, cutover, mover
+from router.control.topology.slot_migration import copier, cutover, limits, mover
 from sessions.host import clients
 from shards.migration import moving, slices
 from tests.sim.clock import Clock
@@ -32,3 +32,10 @@ def simulated_time(monkeypatch):
     replication = served, full_sync, replicas, replicator, connection, link, role, requests
     for module in (copier, cutover, mover, moving, slices, clients, *replication):
         monkeypatch.setattr(module, "time", time)
+
+
+@pytest.fixture(autouse=True)
+def simulated_memory(monkeypatch):
+    monkeypatch.setattr(limits, "free_memory_bytes", lambda: 9 << 30)
+    monkeypatch.setattr(limits, "reserved_memory", lambda: 1 << 30)
+    monkeypatch.setattr(limits, "spare_memory", lambda: 8 << 30)

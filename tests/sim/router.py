@@ -14,7 +14,6 @@ from actors.ipc.aof_board import AofBoard
 from actors.ipc.control import ControlClosed
 from actors.ipc.messages import ToChild
 from actors.ipc.passage import Passage
-from protocol.slots import mask_of
 from router.config import Config
 from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Scheduler
@@ -22,7 +21,7 @@ from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
 from shards.migration.moving import Moving
 from tests.sim.clock import VirtualLoop
-from tests.sim.world import Options, SimShard, SimWorker, World
+from tests.sim.world import Options, SimShard, SimWorker, World, only
 from tests.support.slots import SLOTS
 
 DELAY_US_MAX = 400
@@ -211,7 +210,7 @@ class MovingWorld(World):
     # Shards
 
     def owned(self, index: int) -> bytes:
-        return mask_of(slot for slot in range(SLOTS) if self.owners[slot] == index)
+        return bytes(self.owners).translate(only(index))
 
     def equip(self, shard: SimShard) -> None:
         def step(call: Callable[[], None]) -> None:

@@ -8,6 +8,7 @@ traffic in two ways:
   result.
 """
 
+import functools
 from random import Random
 
 import pytest
@@ -17,6 +18,7 @@ from tests.sim.sharers import keys_of_all_shards, live
 from tests.sim.test_batching import A, B, C, Connection, direct, stats
 from tests.sim.test_complexity import MeteredWorld, OneShard
 from tests.support.resp_client import parse
+from tests.support.shard import Shard
 
 SKETCH_BYTES = 12 << 10
 DAYS = keys_of_all_shards(33)[3:]
@@ -67,10 +69,17 @@ def word(arg):
     return arg if isinstance(arg, bytes) else str(arg).encode()
 
 
+@functools.cache
+def day(number):
+    shard = Shard()
+    shard.call("PFADD", A, *range(number * 500, number * 500 + 2000))
+    return parse(shard.call("GET", A)).value
+
+
 def month():
     pair = Pair()
     for number, key in enumerate((A, *DAYS)):
-        pair.both("PFADD", key, *range(number * 500, number * 500 + 2000))
+        pair.both("SET", key, day(number))
     return pair
 
 
