@@ -151,6 +151,7 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+    gc.set_threshold(10_000, 5, 5)
 
 
 @pytest.fixture

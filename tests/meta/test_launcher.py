@@ -17,6 +17,7 @@ from tests.support import processes
 from tests.support.faulty_disk import FaultyDisk
 from tests.support.launcher import ROOT, Forked, ForkServer
 from tests.support.servers import Shardis
+from tests.support.shardctl import shardctl
 
 pytestmark = [
     pytest.mark.usefixtures("ours_only"),
@@ -101,3 +102,13 @@ def test_servers_die_with_the_fork_server() -> None:
     finally:
         parent.close()
         server.kill()
+
+
+@pytest.mark.parametrize(("word", "code"), [("--version", 0), ("nonsense", 2)])
+def test_a_forked_shardctl_answers_like_an_executed_one(monkeypatch, word, code) -> None:
+    with monkeypatch.context() as patch:
+        patch.delattr(subprocess, "run")
+        forked = shardctl(None, word)
+    monkeypatch.setenv("ANY_VARIABLE", "1")
+    assert vars(forked) == vars(shardctl(None, word))
+    assert forked.returncode == code

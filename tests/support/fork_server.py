@@ -1,6 +1,7 @@
 """A process that starts test servers quickly, by importing their code once and then forking.
 
-tests/support/launcher.py starts it, with the file descriptor of a socket as the only argument.
+tests/support/launcher.py starts it, with the file descriptor of a socket as the first argument.
+If "shardctl" follows, it forks that program instead of servers.
 Requests and replies are JSON packets on that socket. When the socket closes, this process exits,
 and the kernel kills any servers that are still running.
 """
@@ -49,17 +50,17 @@ def serve(channel: socket.socket) -> dict[str, Any]:
     os._exit(0)
 
 
-def become_router(request: dict[str, Any], parent: int) -> None:
-    """Make this forked process look like a newly started server.
+def become(request: dict[str, Any], parent: int) -> None:
+    """Make this forked process look like a newly started program.
 
     `request` gives its command line, environment, working directory and log file. The process is
     killed when `parent` exits.
     """
     os.setsid()
     die_with_parent(signal.SIGKILL, parent)
-    with open(request["log"], "ab") as log:
-        os.dup2(log.fileno(), 1)
-        os.dup2(log.fileno(), 2)
+    for number, path in (1, request["log"]), (2, request.get("errors", request["log"])):
+        with open(path, "ab") as log:
+            os.dup2(log.fileno(), number)
     os.chdir(request["directory"])
     vars(upgrade_new)["STARTED_IN"] = vars(upgrade_old)["STARTED_IN"] = os.getcwd()
     os.environ.update(request["environment"])
@@ -90,7 +91,12 @@ def load(config: Config) -> Program:
 
 
 if __name__ == "__main__":
-    standalone = preload()
+    if sys.argv[2:] == ["shardctl"]:
+        importlib.import_module("shardctl.backup.point_in_time")  # the slowest of its lazy imports
+        run = functools.partial(importlib.import_module("shardctl.main").main, prog_name="shardctl")
+    else:
+        standalone = preload()
+        run = functools.partial(main.main, load=load)
     gc.collect()
     gc.freeze()
     # The imports fill ASan's quarantine, which every child would copy page by page to recycle it.
@@ -101,5 +107,5 @@ if __name__ == "__main__":
     own_pid = os.getpid()
     with socket.socket(fileno=int(sys.argv[1])) as requests:
         started = serve(requests)
-    become_router(started, own_pid)
-    sys.exit(main.main(load=load))
+    become(started, own_pid)
+    sys.exit(run())

@@ -7,6 +7,9 @@ in these cases:
 - The command is a different one. A prefix of `env NAME=VALUE ...` does not count as a difference.
 - The test is marked `fresh_interpreter` or `slow`.
 - The test changes an environment variable that is not in LATE_VARIABLES or VARIANT_VARIABLES.
+
+shardctl is forked likewise, but only in `make test` and `make test-safety`. The longer suites
+execute it, which covers its lazy imports.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import warnings
@@ -43,6 +47,7 @@ FORK_SERVER = Path(__file__).with_name("fork_server.py")
 REPLY_SECONDS = 120.0  # the first reply waits for the imports, perhaps under the sanitizers
 REPLY_BYTES_MAX = 256
 POLL_SECONDS = 0.003
+POLL_SECONDS_MAX = 0.05
 ORPHAN_SECONDS = 10.0
 
 
@@ -73,7 +78,7 @@ def _fixed_variables(environment: dict[str, str]) -> dict[str, str]:
 class ForkServer:
     """Starts a fork server (fork_server.py) and sends requests to it."""
 
-    def __init__(self, environment: dict[str, str]) -> None:
+    def __init__(self, environment: dict[str, str], *options: str) -> None:
         self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._channel.settimeout(REPLY_SECONDS)
         self._ids = itertools.count()
@@ -83,7 +88,7 @@ class ForkServer:
         with theirs:
             self.process = subprocess.Popen(
                 # With -P, PYTHONPATH alone selects the tree, which may be the sanitized copy.
-                [sys.executable, "-P", FORK_SERVER, str(theirs.fileno())],
+                [sys.executable, "-P", FORK_SERVER, str(theirs.fileno()), *options],
                 cwd=ROOT,
                 env=environment,
                 stdin=subprocess.DEVNULL,
@@ -148,7 +153,7 @@ class Forked:
         while (code := self.poll()) is None:
             if timeout is not None and time.monotonic() - started > timeout:
                 raise subprocess.TimeoutExpired(ROUTER, timeout)
-            time.sleep(POLL_SECONDS)
+            time.sleep(min(POLL_SECONDS + (time.monotonic() - started) / 20, POLL_SECONDS_MAX))
         return code
 
     def send_signal(self, number: int) -> None:
@@ -173,7 +178,9 @@ class Launcher:
 
     def __init__(self) -> None:
         self._usual: dict[str, str] | None = None  # the environment before any test changes it
-        self._may_fork = False
+        self._may_fork = self._may_fork_shardctl = False
+        self._shardctl: ForkServer | None = None
+        self._shardctl_lock = threading.Lock()
         self._fork_servers: dict[tuple[str | None, ...], ForkServer] = {}  # in LRU order
 
     def start(self, command: list[str], directory: Path, log_path: Path) -> Process:
@@ -200,6 +207,28 @@ class Launcher:
                 preexec_fn=_end_with_parent,
             )
 
+    def run_shardctl(self, command: list[str], timeout: float) -> subprocess.CompletedProcess[str]:
+        """Run `python -m shardctl ...` to its end, and capture its output."""
+        environment, _ = _split_prefix([])
+        environment.pop("PYTEST_CURRENT_TEST", None)
+        if not self._may_fork_shardctl or environment != self._usual:
+            return subprocess.run(
+                command, cwd=ROOT, capture_output=True, text=True, timeout=timeout, check=False
+            )
+        with self._shardctl_lock:
+            parent = self._shardctl = self._shardctl or ForkServer(environment, "shardctl")
+        with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as errors:
+            files = {"directory": str(ROOT), "log": out.name, "errors": errors.name}
+            child = Forked(parent, parent.ask(command=command, environment={}, **files))
+            try:
+                code = child.wait(timeout)
+            except subprocess.TimeoutExpired:
+                raise subprocess.TimeoutExpired(command, timeout) from None
+            finally:
+                child.kill()
+                child.wait()
+            return subprocess.CompletedProcess(command, code, out.read(), errors.read())
+
     def _fork_server(self, environment: dict[str, str]) -> ForkServer:
         variant = tuple(map(environment.get, VARIANT_VARIABLES))
         parent = self._fork_servers.pop(variant, None) or ForkServer(environment)
@@ -215,10 +244,13 @@ class Launcher:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        self._may_fork = not any(map(item.get_closest_marker, ("fresh_interpreter", "slow")))
+        markers = {marker.name for marker in item.iter_markers()}
+        self._may_fork = markers.isdisjoint(("fresh_interpreter", "slow"))
+        is_frequent = "safety" in markers or markers.isdisjoint(("extended", "distributed"))
+        self._may_fork_shardctl = self._may_fork and is_frequent
 
     def pytest_unconfigure(self) -> None:
-        for parent in self._fork_servers.values():
+        for parent in filter(None, [*self._fork_servers.values(), self._shardctl]):
             parent.close()
 
 

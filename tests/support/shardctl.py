@@ -7,7 +7,8 @@ import subprocess
 import sys
 from typing import Any, Final
 
-from tests.support.servers import ROOT, Server
+from tests.support.launcher import LAUNCHER
+from tests.support.servers import Server
 
 SECONDS_MAX: Final = 60
 
@@ -23,14 +24,7 @@ def shardctl(server: Server | None, *words: object) -> subprocess.CompletedProce
 
     Pass None as `server` for commands that only work on files.
     """
-    return subprocess.run(
-        command(server, *words),
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=SECONDS_MAX,
-        check=False,
-    )
+    return LAUNCHER.run_shardctl(command(server, *words), SECONDS_MAX)
 
 
 def as_json(server: Server, *words: object, code: int = 0) -> Any:
