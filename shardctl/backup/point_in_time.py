@@ -110,8 +110,13 @@ class Dataset:
         base, incr = log / manifest.new_base(True).name, log / manifest.add_increment().name
         self.point: Point
         if isinstance(source, Archive):
-            mark = second if isinstance(second, Mark) else source.mark_at(second)
+            mark, *others = [second] if isinstance(second, Mark) else source.marks_at(second)
             self.point = rebuild(source, mark, base, incr, before_flush=before_flush)
+            if others:
+                self.point.warnings.append(
+                    "This time was recorded more than once, as after a clock step or a failover. "
+                    "Using the older state, or the last one of a history that ended then."
+                )
         elif second is not None:
             raise ArchiveError(f"{source} is not a continuous backup, which --at needs here")
         else:

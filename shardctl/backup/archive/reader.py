@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import zip_longest
 
 from shardctl.backup.archive import index
 from shardctl.backup.archive.catalog import Catalog
@@ -188,8 +189,12 @@ class Archive:
         If `second` is None, return the backup's latest point. Raises ArchiveError if the backup
         does not cover that time.
         """
+        return self.marks_at(second)[0]
+
+    def marks_at(self, second: int | None) -> list[Mark]:
+        """Like `mark_at`, but return one point for each time that the clock showed `second`."""
         if second is None:
-            return self.latest
+            return [self.latest]
         marks = list(self.outline)
         for segment in self.segments:
             if any(first.second <= second <= last.second for first, last in segment.spans):
@@ -202,7 +207,7 @@ class Archive:
                 lost = self.lost_segments(before.time_ms, after.time_ms)
                 problem = next(lost, self.problem(after))
             if not problem and after.second - before.second <= MARK_SECONDS_MAX:
-                return before
+                return self._occurrences(second, marks) or [before]
         nearest = " and ".join(format_time(one.second) for one in (before, after) if one)
         if before and not after:
             nearest += f", where the backup ends. For that state, pass --at {nearest}"
@@ -215,6 +220,23 @@ class Archive:
         raise ArchiveError(
             f"{format_time(second)} is not covered. " + (problem or f"Nearest: {nearest}")
         )
+
+    def _occurrences(self, second: int, marks: list[Mark]) -> list[Mark]:
+        """Return the `marks` after which the clock left `second`, with the best choice first.
+
+        That is the oldest one that can be restored, since an accident is undone by going back. But
+        the last point of an ended history takes precedence, because no other time selects it.
+        """
+        ends, marks, found = self.catalog.ends(), sorted(marks, key=stream_order), []
+        for tip in (*ends, self.latest):
+            limits = self.catalog.lineage(tip.replid, tip.offset)
+            own = [one for one in marks if one.offset <= limits.get(one.replid, -1)]
+            for mark, following in zip_longest(own, own[1:]):
+                after = following.second if following else -1
+                is_skipped = mark.second < second < after <= mark.second + MARK_SECONDS_MAX
+                if (is_skipped or mark.second == second != after) and mark not in found:
+                    found.append(mark)
+        return sorted(found, key=lambda one: (not self.catalog.covers(one), one not in ends))
 
     def base_of(self, mark: Mark) -> Snapshot:
         if problem := self.problem(mark):
