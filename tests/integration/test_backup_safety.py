@@ -22,7 +22,7 @@ from shardctl.backup.archive import (
     segmenter,
     upload_queue,
 )
-from shardctl.backup.archive.objects import Mark
+from shardctl.backup.archive.objects import Ended, Mark
 from shardctl.backup.archive.reader import Archive
 from shardctl.backup.archive.stores import ArchiveError, DirectoryStore, StoreError, open_store
 from shardctl.backup.point_in_time import Dataset
@@ -261,6 +261,30 @@ def test_retention_runs_while_the_store_and_the_spool_are_full(
     with following(server.port, archive, tmp_path, retention=1):
         until(lambda: any(archive.glob("snapshot-*")))
     assert [one.name for one in archive.glob(".partial-*")] == [".partial-active"]
+
+
+def test_retention_runs_while_a_promoted_replica_awaits_a_full_store(
+    start, archive, tmp_path, monkeypatch
+):
+    old, new, has_room, put = start(), start(), threading.Event(), DirectoryStore.put
+
+    def put_if_room(store, name, file):
+        if not has_room.is_set():
+            raise StoreError("No space left on device")
+        return put(store, name, file)
+
+    follow(new, old)
+    with following(old.port, archive, tmp_path):
+        until(lambda: any(archive.glob("snapshot-*")))
+    spool = upload_queue.UploadQueue(tmp_path, str(archive), 1000)
+    spool.write_record(Ended(0, "a" * 40))
+    spool.close()
+    old.kill()
+    call(new, "REPLICAOF", "NO", "ONE")
+    monkeypatch.setattr(DirectoryStore, "put", put_if_room)
+    monkeypatch.setattr(destination, "prune", lambda *_: has_room.set())
+    with following(new.port, archive, tmp_path):
+        await_info(new, backup_followers=1)
 
 
 def test_an_uploaded_plain_backup_is_not_followed_into(start, archive, tmp_path):

@@ -77,7 +77,8 @@ class Destination:
         self._compactor = Compactor(self.store, spool.path, self._retention.seconds / 4)
         self._prune_at = self._prune_backoff = 0.0
         self._verdicts: Verdicts = {}
-        self._is_compaction_due = self._is_store_down = False
+        self._is_compaction_due = False
+        self._failing: set[Path] = set()  # spooled files whose last upload attempt failed
         # The backup's files have disappeared, perhaps with an unmounted volume. Uploads are paused.
         self._is_vanished = False
 
@@ -87,7 +88,10 @@ class Destination:
 
     def await_uploads(self) -> None:
         while len(self.spool) and not self._stopping.wait(POLL_SECONDS):
-            pass
+            # A full store needs audits and retention, even if no stream has begun yet.
+            with self.lock:
+                if self._failing and not self.replid and (last := self.stored.latest):
+                    self.replid = last.replid
 
     def record(self, record: Branch | Ended) -> None:
         self.claim()
@@ -247,11 +251,12 @@ class Destination:
         try:
             self.store.put(path.name, path)
         except (OSError, StoreError):
-            self._is_store_down = True
+            self._failing.add(path)
             raise
-        if self._is_store_down:
-            self._is_store_down = False
-            _log.info("Uploads have resumed")
+        if path in self._failing:
+            self._failing.remove(path)
+            if not self._failing:
+                _log.info("Uploads have resumed")
 
     def _awaits_snapshot(self, entry: Entry) -> bool:
         """Return whether `entry` is stream data that builds on a snapshot not yet uploaded.
@@ -271,13 +276,16 @@ class Destination:
                 self.stored_ms = mark.time_ms  # else keep the later time set while idle
             self._stored_mark = mark
 
+    def _prune(self, now: Mark) -> None:
+        prune(self.store, now, self._retention.seconds, self.spool.path, self._verdicts)
+
     def maintain(self, now: Mark) -> None:
         """Delete expired backup objects and merge small ones, if either task is due.
 
         `now` is the server's current time and replication offset.
         """
         # Delete nothing unless a recent audit has checked the stored objects. Audits begin with
-        # replication, so nothing is deleted while the server refuses to replicate to us.
+        # replication or in `await_uploads`, so a server that refuses to replicate deletes nothing.
         if time.monotonic() > self.audited_until:
             return
         # Delete expired objects first, because compaction fails in a full store.
@@ -285,8 +293,8 @@ class Destination:
             try:
                 if not str(self.store).startswith(S3):
                     sweep(Path(str(self.store)))
-                self._retention.sync(self.store, self.spool.path)
-                prune(self.store, now, self._retention.seconds, self.spool.path, self._verdicts)
+                self._retention.sync(self.store, self.spool.path, lambda: self._prune(now))
+                self._prune(now)
                 pause, self._prune_backoff = PRUNE_SECONDS, 0
             except (OSError, StoreError) as error:
                 _log.warning("Retention failed, retrying later: %s", error)

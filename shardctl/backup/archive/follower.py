@@ -122,6 +122,6 @@ class Follower:
     def _maintain(self) -> None:
         _, now = self._source.observed
         # A full store fills the spool, which stops the stream until retention has made room.
-        is_waiting = self.has_spooled and self.destination.replid == now.replid
-        if is_waiting or self._source.streaming == now.replid:
-            self.destination.maintain(now)
+        # Meanwhile, the server may have changed its replication ID.
+        if self.has_spooled or self._source.streaming == now.replid:
+            self.destination.maintain(now._replace(replid=self.destination.replid))

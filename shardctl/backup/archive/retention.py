@@ -11,6 +11,7 @@ It keeps what is needed to restore:
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import sys
 from collections import defaultdict
@@ -35,7 +36,7 @@ from shardctl.backup.archive.objects import (
     stream_order,
     verify,
 )
-from shardctl.backup.archive.stores import CorruptError, Store, in_parallel
+from shardctl.backup.archive.stores import CorruptError, Store, StoreError, in_parallel
 
 _log = logging.getLogger("shardctl.backup")
 
@@ -79,11 +80,18 @@ def prune(
     old = expired_offsets(names)
     floors = {one: max(floor, old.get(one, 0)) for one, floor in plan.floors.items()}
     markers = {f"{EXPIRED}{one}-{floor}": one for one, floor in floors.items() if floor}
-    for name in markers.keys() - names:  # lets a reader distinguish expired objects from lost ones
-        put_text(store, name, "", scratch)
+
+    def put_markers() -> None:  # lets a reader distinguish expired objects from lost ones
+        for name in markers.keys() - names:
+            put_text(store, name, "", scratch)
+            names.add(name)
+
+    with contextlib.suppress(StoreError):  # a full store may accept them only after the deletions
+        put_markers()
     for kind in (Snapshot, Segment):
         doomed = sorted(one.name for one in plan.unneeded if isinstance(one, kind))
         list(in_parallel(store.delete, doomed))
+    put_markers()
     for name in index.write(store, scratch):
         store.delete(name)
     left = {one.replid for one in entries - plan.unneeded if isinstance(one, Snapshot | Segment)}
@@ -98,7 +106,8 @@ class _Plan:
     """Decides which backup objects to delete, without I/O.
 
     As a safeguard, nothing is deleted unless the backup can restore the latest point in time that
-    it has recorded for the server's current replication stream.
+    it has recorded for the server's current replication stream. If it has recorded none, as when
+    the store is full, the stream that it recorded last counts as the current one.
     """
 
     def __init__(self, entries: set[Entry], now: Mark, seconds: float, forget_ms: int) -> None:
@@ -110,6 +119,10 @@ class _Plan:
         self._bases: set[Snapshot] = set()
         self._needed: dict[str, list[tuple[int, int]]] = defaultdict(list)
         tip = catalog.tip(now.replid)
+        if tip is None and (tip := catalog.latest):
+            branch = catalog.branches.get(now.replid)
+            self._keep_from(now._replace(offset=branch.offset if branch else 0))
+            now = now._replace(replid=tip.replid)
         if tip is None or not catalog.covers(tip):
             return
         segments = [one for one in entries if isinstance(one, Segment)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -48,10 +48,13 @@ class RetentionSetting:
         self._stored = max([self._stored, *((int(one[1]), int(one[2])) for one in found)])
         return [one[0] for one in found]
 
-    def sync(self, store: Store, scratch: Path) -> None:
+    def sync(
+        self, store: Store, scratch: Path, make_room: Callable[[], None] = lambda: None
+    ) -> None:
         """Load the retention period saved in `store`, and save a new --retention value there.
 
-        `scratch` is a directory for temporary files. Raises StoreError, OSError.
+        `scratch` is a directory for temporary files. If the store refuses the value, call
+        `make_room` and try once more. Raises StoreError, OSError.
         """
         names = list(store.names())
         if not any(name.startswith(GROUP) for name in names):  # perhaps an unmounted volume
@@ -60,7 +63,12 @@ class RetentionSetting:
         version, before = self._stored
         # Save a changed --retention value, or a period that has vanished from the store.
         if (self._is_pending and self.seconds != before) or (before and not old):
-            put_text(store, f"retention-{version + 1}-{self.seconds}", "", scratch)
+            new = f"retention-{version + 1}-{self.seconds}"
+            try:
+                put_text(store, new, "", scratch)
+            except StoreError:
+                make_room()
+                put_text(store, new, "", scratch)
             self._stored = version + 1, self.seconds
             for name in old:
                 store.delete(name)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import random
 from collections import deque
+from contextlib import closing
+from threading import Event
 
 import pytest
 
@@ -16,14 +18,25 @@ from shardctl.backup.archive import compaction, index
 from shardctl.backup.archive.audit import AuditedStore, last_restorable
 from shardctl.backup.archive.catalog import Catalog
 from shardctl.backup.archive.compaction import Compactor
-from shardctl.backup.archive.objects import PACKS, Branch, Mark, parse, put_text, unpack
+from shardctl.backup.archive.destination import Destination
+from shardctl.backup.archive.objects import (
+    PACKS,
+    Branch,
+    Mark,
+    parse,
+    put_text,
+    snapshot_stem,
+    unpack,
+)
 from shardctl.backup.archive.reader import Archive
 from shardctl.backup.archive.rebuild import rebuild
 from shardctl.backup.archive.retention import prune
 from shardctl.backup.archive.retention_setting import RetentionSetting
 from shardctl.backup.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
 from shardctl.backup.archive.stores import ArchiveError, StoreError
+from shardctl.backup.archive.upload_queue import UploadQueue
 from shardctl.backup.continuous import _problems
+from shardctl.backup.point_in_time import Dataset
 from tests.support.backups import all_marks
 from tests.support.soak import scaled
 
@@ -406,3 +419,96 @@ def test_a_reader_tells_expiry_from_loss(store, tmp_path, has_expired):
         list(archive.stream(archive.base_of(mark), mark))
     with pytest.raises(ArchiveError, match=message):
         rebuild(archive, mark, tmp_path / "base", tmp_path / "incr", before_flush=False)
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+@pytest.mark.parametrize("event", ["step", "restart", "failover", "lossy failover"])
+def test_a_time_that_occurred_twice_restores_its_first_state(store, tmp_path, event, is_packed):
+    old = Server(store, tmp_path)
+    old.run(10)
+    old.second += 1  # a late sample leaves one second without a mark
+    old.truth[old.second] = old.data
+    old.run(10)
+    data = {"restart": b"", "lossy failover": old.truth[START + 15]}.get(event, old.data)
+    if "failover" in event:
+        store.objects[Branch(len(data), B, A).name] = b""
+    new = Server(store, tmp_path, A if event == "step" else B, START + 5, data)
+    new.run(20)
+    if is_packed:
+        new.compactor.run()
+    assert_restores(store, old, old.truth)
+    assert_restores(store, new, range(old.second + 1, new.second + 1))
+    assert [len(Archive(store).marks_at(START + one)) for one in (3, 8, 11, 23)] == [1, 2, 2, 1]
+
+
+def test_loading_a_time_that_occurred_twice_warns(store, tmp_path, capsys):
+    for replid, seconds in (A, 2), (B, 4):
+        server = Recorder(store, tmp_path, Mark(START * 1000, replid, 0))
+        server.snapshot()
+        for _ in range(seconds):
+            server.tick()
+    for second in 2, 3:
+        (directory := tmp_path / str(second)).mkdir()
+        Dataset(Archive(store), directory, START + second, before_flush=False)
+        assert ("more than once" in capsys.readouterr().err) == (second == 2)
+
+
+@pytest.mark.parametrize("has_branch", [False, True])
+def test_retention_makes_room_for_a_new_history(store, tmp_path, has_branch):
+    old = Server(store, tmp_path)
+    old.run(400, prune=False)
+    new = Server(store, tmp_path, B, old.second, old.truth[START + 130] if has_branch else b"")
+    if has_branch:
+        store.objects[Branch(len(new.data), B, A).name] = b""
+        new.snapshot = lambda data: None
+    new.prune()
+    assert Archive(store).periods()[0].first > START + 100
+    new.run(10)
+    assert_restores(store, old, range(old.second - 100, old.second + 1))
+    assert_restores(store, new, new.truth)
+
+
+@pytest.fixture
+def destination(store, tmp_path):
+    store.objects["group-0"] = b"main"
+    with closing(UploadQueue(tmp_path, "memory", 1 << 20)) as spool:
+        yield Destination(store, spool, 100, Event())
+
+
+def refuse_puts(store, is_refused):
+    put = store.put
+
+    def put_unless_refused(name, file):
+        if is_refused(name):
+            raise StoreError("quota exceeded")
+        return put(name, file)
+
+    store.put = put_unless_refused
+
+
+def test_retention_frees_a_store_that_refuses_even_empty_objects(store, tmp_path, destination):
+    server = Server(store, tmp_path)
+    server.run(400, prune=False)
+    quota = len(store.objects)
+    refuse_puts(store, lambda _: len(store.objects) >= quota)
+    destination.audited_until = float("inf")
+    destination.maintain(server.now)
+    assert len(store.objects) < quota
+    assert list(store.names("retention-")) == ["retention-1-100"]
+    assert_restores(store, server, range(server.second - 100, server.second + 1))
+
+
+def test_uploads_have_resumed_only_once_both_queues_move(store, destination, caplog):
+    caplog.set_level("INFO", "shardctl.backup")
+    spool, refused = destination.spool, {Branch(0, B, A).name}
+    destination.check_store()
+    refuse_puts(store, refused.__contains__)
+    spool.write_record(Branch(0, B, A))
+    destination.commit(spool.stage(snapshot_stem(B, 0, 0), [b""]))
+    with pytest.raises(StoreError):
+        destination.upload(spool.stream)
+    destination.upload(spool.snapshots)
+    assert "resumed" not in caplog.text
+    refused.clear()
+    destination.upload(spool.stream)
+    assert "resumed" in caplog.text
