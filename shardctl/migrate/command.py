@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import signal
+import threading
 from collections.abc import Container
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import click
@@ -165,6 +168,7 @@ def migrate(
         SearchOptions(frozenset(skipped_indexes), frozenset(aliases)),
         skip_unsupported,
     )
+    _interrupt_on(signal.SIGTERM, signal.SIGHUP)
     try:
         topology = migration.check(force=force, will_copy=bool(copy_config))
         if only_check:
@@ -175,6 +179,19 @@ def migrate(
         refuse(str(error), as_json, **report.fields)
     if as_json:
         print_json(report.fields)
+
+
+def _interrupt_on(*numbers: int) -> None:
+    """Treat these signals like Ctrl-C, which lifts the fence and deletes the relay's files."""
+
+    def interrupt(number: int, _: object) -> None:
+        signal.signal(number, signal.SIG_IGN)  # a closing terminal can send SIGHUP twice
+        raise KeyboardInterrupt
+
+    for number in numbers if threading.current_thread() is threading.main_thread() else ():
+        if signal.getsignal(number) != signal.SIG_IGN:  # respect nohup
+            before = signal.signal(number, interrupt)
+            click.get_current_context().call_on_close(partial(signal.signal, number, before))
 
 
 @dataclass(slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 from contextlib import ExitStack
 
 import click
@@ -372,3 +373,15 @@ def test_the_copy_of_a_failed_sync_does_not_prevent_the_next(source, target, mon
 
     monkeypatch.setattr(migrate_sync, "_wait_for_link", wait_and_fail)
     assert json.loads(migrate(source, target, RELAY, "--yes", "--json"))["resyncs"] == 1
+
+
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGHUP"])
+def test_a_signal_during_the_cutover_lifts_the_fence(source, target, monkeypatch, name):
+    number = signal.Signals[name]
+    monkeypatch.setattr(migrate_sync.Link, "finish", lambda *_: signal.raise_signal(number))
+    before = signal.signal(number, lambda *_: None)
+    try:
+        assert "Aborted" in migrate(source, target, "--yes", code=1)
+    finally:
+        signal.signal(number, before)
+    assert run(source, "SET a 2") == b"OK"
