@@ -17,6 +17,7 @@ from shardctl.diagnosis.doctor import show_findings
 from shardctl.migrate.address import parse_source
 from shardctl.migrate.checkpoint import Checkpoint
 from shardctl.migrate.checks import Plan, check
+from shardctl.migrate.group import require_enough_replicas
 from shardctl.migrate.live import LiveMigration
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import has_own_data, require_unused
@@ -224,6 +225,7 @@ class Migration:
         ):
             for server in (*sources, target):
                 server.identify()
+            require_enough_replicas(target)  # first: min-sync-replicas can hold back replies
             self._replaces_data = force and has_own_data(target)
             is_relay_chosen = bool(self.relay_host)
             if not self.is_scan and has_readable_indexes(sources[0]):

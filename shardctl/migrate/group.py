@@ -42,6 +42,20 @@ def findings(target: Server, *, is_scan: bool) -> Iterator[Finding]:
         yield wrong(NOT_WHOLE, "Start them, and wait until they have synced.")
 
 
+def require_enough_replicas(target: Server) -> None:
+    """Raise MigrationError if a target without sentinels has too few replicas to accept writes."""
+    names = ("min-replicas-max-lag", "min-replicas-to-write", "min-sync-replicas")
+    values = {name: int((target.optional("CONFIG", "GET", name) or [0])[-1]) for name in names}
+    if not values.pop("min-replicas-max-lag"):
+        del values["min-replicas-to-write"]
+    for name, needed in values.items():
+        if needed > len(target.replication().replicas) and not has_sentinels(target):
+            raise MigrationError(
+                f"The target has too few replicas for {name} {needed}, and would reject writes. "
+                "Set it to 0 until they are connected. Nothing was changed."
+            )
+
+
 def await_replicas(target: Server, history: str) -> None:
     """Wait until all of the target's replicas have caught up, so that a failover loses no keys.
 

@@ -385,3 +385,13 @@ def test_a_signal_during_the_cutover_lifts_the_fence(source, target, monkeypatch
     finally:
         signal.signal(number, before)
     assert run(source, "SET a 2") == b"OK"
+
+
+@pytest.mark.parametrize("name", ["min-replicas-to-write", "min-sync-replicas"])
+def test_a_target_that_would_reject_writes_is_refused(source, target, name):
+    run(target, f"CONFIG SET {name} 1")
+    try:
+        assert f"too few replicas for {name} 1" in migrate(source, target, "--yes", code=1)
+    finally:
+        run(target, f"CONFIG SET {name} 0")
+    assert run(source, "SET a 2") == b"OK"
