@@ -119,7 +119,9 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         yield from group.findings(target, is_scan=plan.is_scan)
     elif ours.get("role") != "master" and plan.is_scan:
         yield wrong("The target is a replica.", "Run REPLICAOF NO ONE on it first.")
-    elif ours.get("role") != "master" and not follows(target, source):
+    elif ours.get("role") != "master" and not follows(
+        target, plan.topology, any_relay=plan.replace
+    ):
         yield wrong("The target replicates another server.", "Run REPLICAOF NO ONE on it first.")
 
 
@@ -181,7 +183,7 @@ def _functions(plan: Plan) -> Iterator[Finding]:
 
 
 def _may_replace(plan: Plan) -> bool:
-    return plan.replace or plan.resumes_scan or follows(plan.target, plan.sources[0])
+    return plan.replace or plan.resumes_scan or follows(plan.target, plan.topology)
 
 
 def _target_functions(plan: Plan) -> Iterator[Finding]:

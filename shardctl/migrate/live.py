@@ -64,7 +64,7 @@ class LiveMigration:
         with Server(self.target) as target:
             self._own_settings = target.settings(*LINK_SETTINGS)
             replaces_data = has_own_data(target)
-        if self._own_settings["masteruser"] == RELAY_USER:  # left over from an earlier run
+        if self._own_settings["masteruser"].startswith(RELAY_USER):  # left over from an earlier run
             self._own_settings |= {"masteruser": "", "masterauth": ""}
         if not self.relay_host:
             self._finish(self._sync_directly())

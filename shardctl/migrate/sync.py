@@ -11,6 +11,7 @@ from shardctl.common.render import human
 from shardctl.common.replication import Replication, replication_from
 from shardctl.migrate.role import follow
 from shardctl.migrate.servers import MigrationError, Progress, Server
+from shardctl.migrate.topology import Topology
 
 POLL_SECONDS: Final = 0.1
 CATCH_UP_POLL_SECONDS: Final = 0.002
@@ -19,7 +20,8 @@ LAG_BYTES_MAX: Final = 1 << 20
 """The target counts as synced once its lag is this small, as a busy source may always be ahead."""
 LINK_SETTINGS: Final = ("masteruser", "masterauth", "tls-replication")
 RELAY_USER: Final = "shardctl-migrate"
-"""The target's masteruser while it replicates a relay. A later run recognizes the target by it."""
+"""Starts the target's masteruser while it replicates a relay. Names of source nodes follow it."""
+RELAY_NAMES_MAX: Final = 8
 
 
 class Primary(Protocol):
@@ -59,15 +61,23 @@ class Link:
         return None
 
 
-def follows(target: Server, source: Server) -> bool:
+def relay_user(nodes: Sequence[Target]) -> str:
+    """Return the masteruser by which a later run recognizes a relayed copy of these nodes."""
+    return ",".join([RELAY_USER, *(one.node_id or str(one) for one in nodes[:RELAY_NAMES_MAX])])
+
+
+def follows(target: Server, source: Topology, *, any_relay: bool = False) -> bool:
     """Return whether `target` is configured as a replica of `source`, directly or through shardctl.
 
-    Replicating from any run of `shardctl migrate` counts, even an earlier one.
+    An earlier run's relay counts too, unless it names another source and `any_relay` is false.
     """
     link = target.replication().link
-    return link is not None and (
-        (link.host, link.port) == (source.address.host, source.address.port)
-        or target.settings("masteruser")["masteruser"] == RELAY_USER
+    if link is None:
+        return False
+    user, *names = target.settings("masteruser")["masteruser"].split(",")
+    nodes = {one.node_id or str(one) for one in (*source.primaries, *source.standbys)}
+    return all((link.host, link.port) == (one.host, one.port) for one in source.primaries) or (
+        user == RELAY_USER and (any_relay or not names or not nodes.isdisjoint(names))
     )
 
 

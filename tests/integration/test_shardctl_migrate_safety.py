@@ -395,3 +395,12 @@ def test_a_target_that_would_reject_writes_is_refused(source, target, name):
     finally:
         run(target, f"CONFIG SET {name} 0")
     assert run(source, "SET a 2") == b"OK"
+
+
+def test_the_relayed_copy_of_another_source_needs_force(source, target):
+    migrate(source, target, RELAY, "--json")
+    migrate(source, target, RELAY, "--check")
+    with started(Oracle(*AT_ONCE)) as other:
+        assert "replicates another server" in migrate(other, target, "--yes", code=1)
+        assert run(target, "DBSIZE") == b"3"
+        assert "Done." in migrate(other, target, "--yes", "--force")
