@@ -15,7 +15,7 @@ from shardctl.migrate import group
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.cutover import FenceError, cut_over
 from shardctl.migrate.report import Report
-from shardctl.migrate.role import has_own_data, require_unused
+from shardctl.migrate.role import has_own_data, require_unused, reset_link
 from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import MigrationError, Server, SourceChanged, require_no_restart
 from shardctl.migrate.sync import (
@@ -53,6 +53,7 @@ class LiveMigration:
     skips_types: bool = False
     # The target's original LINK_SETTINGS, which are restored after the cutover.
     _own_settings: dict[str, str] = field(default_factory=dict)
+    _is_resumed: bool = False  # an earlier run has overwritten those settings
     _run_ids: dict[Target, str] = field(default_factory=dict)
 
     def run(self) -> None:
@@ -63,9 +64,11 @@ class LiveMigration:
         """
         with Server(self.target) as target:
             self._own_settings = target.settings(*LINK_SETTINGS)
+            self._is_resumed = target.replication().link is not None
             replaces_data = has_own_data(target)
         if self._own_settings["masteruser"].startswith(RELAY_USER):  # left over from an earlier run
             self._own_settings |= {"masteruser": "", "masterauth": ""}
+            self._is_resumed = True
         if not self.relay_host:
             self._finish(self._sync_directly())
             return
@@ -153,6 +156,8 @@ class LiveMigration:
             self.report.reached("promoted", "Promoted. Waiting for the target's indexes and disk.")
             try:
                 change_settings(target, self._own_settings)
+                if self._is_resumed:
+                    reset_link(target)
                 completion.finish(sources[0], self.search)
             except (MigrationError, *CLIENT_ERRORS, KeyboardInterrupt) as error:
                 raise FenceError(

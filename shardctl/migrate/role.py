@@ -47,6 +47,13 @@ def follow(target: Server, host: str, port: int) -> None:
         raise ServerError(error)
 
 
+def reset_link(target: Server) -> None:
+    """Restore the link settings of the target's config file, unless it is too old to do that."""
+    error = target.refusal(*COMMAND, "RESET")
+    if error and not error.startswith((*UNAVAILABLE, "ERR syntax")):
+        raise ServerError(error)
+
+
 def stay_primary(target: Server) -> None:
     """Remove `replicaof` from `target`'s config file, so that it restarts as a primary."""
     error = target.refusal(*COMMAND, "NO", "ONE")

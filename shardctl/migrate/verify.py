@@ -42,7 +42,7 @@ JSON_TOLERANCE: Final = 1e-12
 
 RedisJSON may round the last digit differently, and later increments keep the difference.
 """
-START_OVER: Final = "run REPLICAOF NO ONE and FLUSHALL on the target, and migrate again."
+START_OVER: Final = "run SHARDIS MIGRATE-FROM RESET and FLUSHALL on the target, and migrate again."
 GO_ON: Final = (
     "Nothing was cut over. Some module writes give another result when they are replayed here, and "
     "resuming does not repair that.\nTo copy the values anew: "

@@ -404,3 +404,15 @@ def test_the_relayed_copy_of_another_source_needs_force(source, target):
         assert "replicates another server" in migrate(other, target, "--yes", code=1)
         assert run(target, "DBSIZE") == b"3"
         assert "Done." in migrate(other, target, "--yes", "--force")
+
+
+def test_resuming_or_aborting_restores_the_configured_link_settings(source, configured):
+    target = configured("masteruser me", "masterauth mine")
+    for mode, aborts in [(MODES[0], True), (MODES[0], False), (RELAY, False)]:
+        migrate(source, target, mode, "--json", "--force")
+        if aborts:
+            run(target, "SHARDIS MIGRATE-FROM RESET")
+        else:
+            migrate(source, target, mode, "--yes")
+        login = [target.ask(f"CONFIG GET {name}")[1] for name in ("masteruser", "masterauth")]
+        assert (target.ask("ROLE")[0], login) == ("master", ["me", "mine"])

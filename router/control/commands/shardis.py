@@ -17,10 +17,12 @@ from protocol.settings.words import bytes_of, text_of
 from protocol.slots import SLOTS
 from router.config import ConfigError, saved_primary
 from router.config.kinds import ValueRefused
+from router.config.values import LINK_DIRECTIVES
 from router.control.admin import LIFECYCLE, Call, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.components import Components, inject
 from router.control.durability.errors import SaveError
+from router.control.lifecycle.runtime_state import as_text
 from router.control.replication.data_loss import DataLoss
 
 if TYPE_CHECKING:
@@ -75,9 +77,10 @@ HELP: Final = (
     b"    Return the state of the current or last upgrade as JSON.",
     b"FORGET-REPLICAS",
     b"    Stop protecting replicas that are not connected: none will come back.",
-    b"MIGRATE-FROM (<host> <port> | NO ONE | CHECK)",
+    b"MIGRATE-FROM (<host> <port> | NO ONE | CHECK | RESET)",
     b"    Like REPLICAOF, but remove replicaof from the config file, and keep CONFIG REWRITE",
-    b"    from storing this link. CHECK only tests whether that is possible.",
+    b"    from storing this link. CHECK only tests whether that is possible. RESET is NO ONE,",
+    b"    and also restores the configured masteruser, masterauth and tls-replication.",
     b"ACCEPT-LOSS",
     b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
     b"ELECT (CHECK | (PROMISE | FLUSH) <epoch> <leader> | LEAD <epoch> <leader> [YIELD])",
@@ -256,17 +259,23 @@ async def shardis_migrate_from(call: Call, config: Config, components: Component
     its clients switched over to it.
     """
     only_checks = [word.upper() for word in call.args[2:]] == [b"CHECK"]
-    if not only_checks and len(call.args) != 4:
+    resets = [word.upper() for word in call.args[2:]] == [b"RESET"]
+    args = [call.args[1], b"NO", b"ONE"] if resets else call.args[1:]
+    if not only_checks and len(args) != 3:
         raise CommandError(SYNTAX)
     try:
         await CONFIG_DISK.run(saved_primary.check_removable, config)
         if not only_checks:
-            await inject(replicaof, components, call=Call(call.caller, call.args[1:], Reply(2)))
+            await inject(replicaof, components, call=Call(call.caller, args, Reply(2)))
             config.has_temporary_link = components.replication.primary is not None
             await CONFIG_DISK.run(saved_primary.remove, config)
     except (ValueRefused, ConfigError, OSError) as error:
         reason = f"ERR A restart would make this server a replica again: {error}"
         raise CommandError(bytes_of(" ".join(reason.split()))) from None
+    if resets:
+        names = [name for name in LINK_DIRECTIVES if config[name] != config.loaded[name]]
+        pairs = [(bytes_of(name), bytes_of(as_text(name, config.loaded[name]))) for name in names]
+        await components.configurator.set_directives(call.caller, pairs, False)
     call.reply.ok()
 
 
