@@ -22,7 +22,8 @@ from shardctl.migrate.sync import Link
 from shardctl.migrate.verify import BusyKeys, Verifier
 
 MIN_REPLICAS: Final = "min-replicas-to-write"
-FENCE: Final = {"min-replicas-max-lag": "10", MIN_REPLICAS: "1000000"}
+MAX_LAG: Final = "min-replicas-max-lag"
+FENCE: Final = {MAX_LAG: "10", MIN_REPLICAS: "1000000"}
 """Settings that make writes fail with NOREPLICAS. Unlike REPLICAOF, they leave the data alone."""
 
 
@@ -57,6 +58,8 @@ def cut_over(
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}
     replicas = before[sources[0].address][MIN_REPLICAS]  # an earlier run may have set the fence
+    if before[sources[0].address][MAX_LAG] == "0":  # it disabled the minimum, until the fence
+        replicas = "0"
     undo = f"CONFIG SET {MIN_REPLICAS} {0 if replicas == FENCE[MIN_REPLICAS] else replicas}"
     for source in sources:
         link.catch_up(source, target)
@@ -67,7 +70,8 @@ def cut_over(
         keys = verifier.finish(busy, left_out)
         try:
             for node in nodes:
-                node.configure(FENCE)
+                lag = before[node.address][MAX_LAG]
+                node.configure(FENCE if lag == "0" else FENCE | {MAX_LAG: lag})
             offset = link.finish(sources, target)
         except BaseException:
             _lift_fence(before, undo)

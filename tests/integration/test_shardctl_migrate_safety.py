@@ -416,3 +416,11 @@ def test_resuming_or_aborting_restores_the_configured_link_settings(source, conf
             migrate(source, target, mode, "--yes")
         login = [target.ask(f"CONFIG GET {name}")[1] for name in ("masteruser", "masterauth")]
         assert (target.ask("ROLE")[0], login) == ("master", ["me", "mine"])
+
+
+@pytest.mark.parametrize(("replicas", "lag"), [(1, 0), (0, 3)])
+def test_undoing_the_fence_restores_the_sources_behavior(source, target, replicas, lag):
+    run(source, f"CONFIG SET min-replicas-to-write {replicas} min-replicas-max-lag {lag}")
+    run(source, json.loads(migrate(source, target, "--yes", "--json"))["undo"])
+    assert run(source, "SET a 2") == b"OK"
+    assert int(run(source, "CONFIG GET min-replicas-max-lag")[1]) == (lag or 10)
