@@ -9,11 +9,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from shardctl.common.client import ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, ServerError, Target
 from shardctl.common.key_slots import key_slot
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
@@ -85,7 +85,7 @@ class ScanMigration:
     ) -> LeftOut:
         """Once all keys match, create the indexes, persist the data, and run the last checks.
 
-        Return the keys that could not be copied exactly. On a MigrationError, the checkpoint is
+        Return the keys that could not be copied exactly. On any failure, the checkpoint is
         kept if possible, so that a rerun can resume.
         """
         counters = [_write_counters(source) for source in sources]
@@ -106,6 +106,10 @@ class ScanMigration:
             except ServerError:
                 raise MigrationError(f"{error}\nRun this command again with --force.") from None
             raise MigrationError(f"{error}\n{RESUME}") from None
+        except (*CLIENT_ERRORS, KeyboardInterrupt):
+            with suppress(*CLIENT_ERRORS), Server(self.target) as reconnected:
+                checkpoint.save(reconnected)
+            raise
         return inexact
 
     @contextmanager

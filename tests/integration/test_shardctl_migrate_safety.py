@@ -424,3 +424,14 @@ def test_undoing_the_fence_restores_the_sources_behavior(source, target, replica
     run(source, json.loads(migrate(source, target, "--yes", "--json"))["undo"])
     assert run(source, "SET a 2") == b"OK"
     assert int(run(source, "CONFIG GET min-replicas-max-lag")[1]) == (lag or 10)
+
+
+@pytest.mark.parametrize(("error", "code"), [(KeyboardInterrupt, 1), (ConnectionError, 3)])
+def test_scan_resumes_after_its_last_step_was_interrupted(source, target, monkeypatch, error, code):
+    def interrupt(*_):
+        monkeypatch.undo()
+        raise error
+
+    monkeypatch.setattr(migrate_completion.Completion, "finish", interrupt)
+    migrate(source, target, *SCAN, code=code)
+    assert "All 3 keys" in migrate(source, target, *SCAN)
