@@ -157,7 +157,10 @@ def _commands(plan: Plan) -> Iterator[Finding]:
             )
             return
     if missing := probes.missing_on_target(plan.target, is_scan=plan.is_scan):
-        yield wrong(f"The target does not allow {', '.join(missing)}.", "Use an admin --user.")
+        error = plan.target.refusal("SET", probes.KEY, "0", "EX", probes.INVALID_NUMBER)
+        is_unwritable = plan.is_scan and error.startswith(("OOM", "MISCONF", "NOREPLICAS"))
+        advice = f"It rejects writes: {error}" if is_unwritable else "Use an admin --user."
+        yield wrong(f"The target does not allow {', '.join(missing)}.", advice)
     if not group.has_sentinels(plan.target) and (problem := obstacle(plan.target)):
         yield wrong(f"{problem}.", "Remove it, restart the target, and migrate with --force.")
     check = plan.target.optional("CONFIG", "GET", "rdb-version-check") or [""]

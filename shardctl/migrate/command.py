@@ -173,7 +173,8 @@ def migrate(
     try:
         topology = migration.check(force=force, will_copy=bool(copy_config))
         if only_check:
-            report.say(f"To see whether it would be faster, run: shardctl assess --from {source}")
+            url = f"{'rediss://' * source.tls}{source}"
+            report.say(f"To see whether it would be faster, run: shardctl assess --from {url}")
         else:
             migration.run(topology, verify_keys, copy_config)
     except MigrationError as error:

@@ -168,7 +168,10 @@ def _wait_for_link(source: Primary, target: Server, progress: Progress) -> None:
         received = link.sync_read_bytes or 0
         timed_out = failing_seconds > target.address.timeout_seconds
         if link.state == "stopped" or timed_out or broken_transfers >= TRANSFERS_MAX:
-            raise MigrationError(f"The sync failed: {link.error}")
+            hint = "\nThe target uses its own certificate and CA, unless you pass --relay-host."
+            raise MigrationError(
+                f"The sync failed: {link.error}{hint * ('SSL' in str(link.error))}"
+            )
         if total := int(info.get("loading_total_bytes", 0)):
             progress("Loading the snapshot", int(info["loading_loaded_bytes"]), total)
         elif received:

@@ -435,3 +435,8 @@ def test_scan_resumes_after_its_last_step_was_interrupted(source, target, monkey
     monkeypatch.setattr(migrate_completion.Completion, "finish", interrupt)
     migrate(source, target, *SCAN, code=code)
     assert "All 3 keys" in migrate(source, target, *SCAN)
+
+
+def test_a_full_target_is_not_blamed_on_permissions(source, target):
+    run(target, "CONFIG SET maxmemory 1")
+    assert "It rejects writes: OOM" in migrate(source, target, *SCAN, code=1)
