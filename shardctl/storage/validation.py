@@ -41,6 +41,8 @@ def check_rdb(path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | 
     try:
         with mapped(path) as data:
             libraries, end = validate_preamble(data, visit)
+            if has_signature(data[end : end + SIGNATURE_BYTES]):
+                raise BackupError(f"{shown} holds several RDB files. Import them as separate files")
         if libraries:
             _compile(libraries)
     except RdbError as error:

@@ -8,6 +8,7 @@ from persistence.aof.backup import BackupError
 from protocol.client.requests import encode
 from shardctl.storage.aof_import import aof_files, load
 from shardctl.storage.import_merge import merge_files
+from shardctl.storage.validation import check_rdb
 
 BASE = b"REDIS0011\xfa\x08aof-base\xc0\x01\xff" + bytes(8)
 INDEXES = "FT.CREATE i SCHEMA a TEXT, FT.CREATE j SCHEMA a TEXT"
@@ -51,3 +52,9 @@ def test_search_definitions_that_differ_are_duplicates(tmp_path, other, duplicat
     merge_files([first, second, first], merged, "last", lines.append)
     kept, wanted = (sorted(load([path])[1].search.commands()) for path in (merged, first))
     assert kept == wanted
+
+
+def test_concatenated_snapshots_are_refused(tmp_path):
+    (path := tmp_path / "dump.rdb").write_bytes(BASE * 2)
+    with pytest.raises(BackupError, match="several RDB files"):
+        check_rdb(path, path)
