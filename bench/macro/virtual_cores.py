@@ -31,6 +31,7 @@ STABLE_TICKS: Final = SPLIT_TICKS + 4
 """The ticks without a resize after which the shard count is considered stable."""
 CHANGES_MAX: Final = 5
 WATCH_SECONDS_MAX: Final = 10.0
+SETTLE_SECONDS_MAX: Final = 120.0
 WARM_UP_SECONDS: Final = 0.15
 WINDOW_SECONDS_MIN: Final = 0.005
 ROUND_TRIPS: Final = 9000
@@ -206,7 +207,7 @@ class Machine:
 
     def _hold_shape(self) -> int:
         """Wait until automatic resharding settles, then freeze the shard count and return it."""
-        deadline, calm_checks = time.monotonic() + START_SECONDS_MAX, 0
+        deadline, calm_checks = time.monotonic() + SETTLE_SECONDS_MAX, 0
         # Check twice, because the policy looks idle for a moment between changing the key groups
         # and resizing.
         while calm_checks < 2:
