@@ -35,6 +35,15 @@ def wait_for_log(server: Server, text: str) -> None:
     until(lambda: text in server.log(200), SECONDS_MAX)
 
 
+def delete_sockets(server: Server, sockets: Path) -> None:
+    """Delete `sockets` with the server suspended, so that it cannot recreate them halfway."""
+    os.kill(server.pid, signal.SIGSTOP)
+    try:
+        shutil.rmtree(sockets)
+    finally:
+        os.kill(server.pid, signal.SIGCONT)
+
+
 @pytest.fixture
 def sockets(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """The parent of the server's socket directory. tmp_path is too long for Unix socket paths."""
@@ -68,7 +77,7 @@ def test_processes_restart_after_the_socket_directory_is_deleted(
         call(server, "MSET", "a", 1, "b", 1, "c", 1)
         victims = {"shard 1": server.shard_pids()[1], "worker 0": server.worker_pids()[0]}
         for name, pid in victims.items():
-            shutil.rmtree(sockets)
+            delete_sockets(server, sockets)
             os.kill(pid, signal.SIGKILL)
             wait_for_log(server, f"{name} is ready again")
             until(lambda: call(server, "EXISTS", "a", "b", "c") == b":3\r\n", SECONDS_MAX)
@@ -121,7 +130,7 @@ def test_a_long_load_is_unhealthy_and_outlives_the_socket_directory(
         server.start(wait=False)
         until(lambda: call(server, "PING").startswith(b"-NOAUTH"), SECONDS_MAX)
         assert answers(server.port) == 1
-        shutil.rmtree(sockets)
+        delete_sockets(server, sockets)
         with server.client(timeout=SECONDS_MAX) as client:
             client.call("AUTH", "secret")
             assert client.call("CONFIG", "SET", "key-load-delay", 0) == OK
