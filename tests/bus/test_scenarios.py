@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.bus.core import assignment, machine, manual, ownership
-from cluster.bus.core.packets import Kind
+from cluster.bus.core import assignment, election, machine, manual, ownership
+from cluster.bus.core.packets import FAIL, Kind
 from protocol.errors import CommandError
 from tests.bus.checked import TIMEOUT_MS, CheckedMember, CheckedWorld
 
@@ -80,6 +80,20 @@ def test_a_manual_failover_waits_for_the_final_offset(world: CheckedWorld) -> No
     replica.offset = 50
     world.until(lambda: follows(primary, replica))
     assert assignment.take(primary.state)[1:5] == (True, replica.ip, 6379, 0)
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_a_pending_manual_failover_skips_the_best_replicas_delay(is_behind: bool) -> None:
+    world = CheckedWorld(3, 4)
+    primary, asked, other = world.members[::3]
+    asked.offset, other.offset = 50, 50 + is_behind
+    world.run(TIMEOUT_MS)
+    asked.command("FAILOVER")
+    primary.crash()
+    world.until(lambda: asked.state.myself.leader.flags & FAIL or world.winners)
+    world.run(election.DELAY_MS[0] // 2)
+    assert bool(world.winners) != is_behind
+    world.until(lambda: (other if is_behind else asked).accepts_writes)
 
 
 @pytest.mark.parametrize("doubter", ["primary", "replica"])

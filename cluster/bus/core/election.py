@@ -76,7 +76,9 @@ def _rank(state: State, primary: Node) -> int:
 
 def _schedule(state: State, primary: Node, *, manual: bool) -> Election:
     rank = 0 if manual else _rank(state, primary)
-    delay = 0 if manual else state.rng.randrange(*DELAY_MS) + rank * RANK_DELAY_MS
+    # If the primary fails during CLUSTER FAILOVER, wait only for replicas that have more data.
+    is_urgent = state.manual is not None and rank == 0
+    delay = 0 if is_urgent else state.rng.randrange(*DELAY_MS) + rank * RANK_DELAY_MS
     state.log(
         f"Start of election delayed for {delay} milliseconds "
         f"(rank #{rank}, offset {state.server.offset})."
