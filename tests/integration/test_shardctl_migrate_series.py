@@ -91,7 +91,7 @@ def test_a_failed_verification_says_how_to_go_on(source, target):
     output = " ".join(migrate(source, target, "--yes", code=1).split())
     assert "key 'filter' in database 0 differs" in output
     assert "run SHARDIS MIGRATE-FROM RESET and FLUSHALL on the target, and migrate again" in output
-    run(target, "REPLICAOF NO ONE")
+    run(target, "SHARDIS MIGRATE-FROM RESET")
     run(target, "FLUSHALL")
     assert "Done" in migrate(source, target, "--yes")
 
