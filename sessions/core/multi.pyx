@@ -11,12 +11,11 @@ from protocol.table cimport CommandSpec
 from sessions.core.admission cimport note_command, refuse_busy
 from sessions.core.session cimport Session
 from sessions.core.state cimport (
-    ANY_PUBLISHER, ATTENTION_FEED, ATTENTION_MULTI, HOLD, STATE_CLOSING, TAKEN, WAIT,
+    ATTENTION_FEED, ATTENTION_MULTI, HOLD, STATE_CLOSING, TAKEN, WAIT,
 )
 
 cdef uint32_t FLAG_NO_AUTH = F.NO_AUTH
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
-cdef uint32_t FLAGS_MAY_PUBLISH = F.PUBSUB | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_NO_MULTI = F.NO_MULTI
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef bytes NOT_INSIDE_MULTI = b"ERR Command not allowed inside a transaction"
@@ -84,8 +83,6 @@ cdef int run_exec(Session session, const CommandSpec *spec, const char *raw) exc
         session.dispatcher.feed.retract()
         session.note_exec(session.waiting.commands(), session._arguments(raw))
         session.argument_bytes = 0
-    if session.waiting.flags & FLAGS_MAY_PUBLISH:
-        session.publisher = ANY_PUBLISHER
     submitted = session.dispatcher.submit_exec(session, raw)
     if submitted == HOLD:
         if unlikely(noted):

@@ -3,6 +3,7 @@
 Invariants, and where they are kept:
 - A client's replies are in request order: the session's ring.
 - A client's commands execute in order: its batches leave in one round (flushing).
+- A client's messages are published in order: one shard at a time has them in flight (routing).
 - Lock requests keep the global order, so they never use the bulk link (state).
 - Bytes in flight are bounded per client (session) and per shard (batches).
 - Messages from a dead shard process are ignored: the epoch (receiving).
@@ -40,6 +41,7 @@ from router.worker.dispatch.rerouting cimport (
 )
 from router.worker.dispatch.routing cimport (
     KEYLESS, SEVERAL_SHARDS, must_wait, refuse_if_unavailable, route, route_keyless,
+    waits_to_publish,
 )
 from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, close_run, duplicate
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
@@ -121,8 +123,13 @@ cdef class WorkerDispatcher(WorkerState):
                 self.finish(session)
                 await_replies(session)
                 return WAIT
-        cdef bint stops = unlikely(spec.flags & FLAGS_MAY_STOP) and session.pinned < 0 and (
-            stops_pipeline(self, session, shard, spec, raw, length))
+        cdef bint stops = False
+        if unlikely(spec.flags & FLAGS_MAY_STOP) and session.pinned < 0:
+            stops = stops_pipeline(self, session, shard, spec, raw, length)
+            if (spec.flags & FLAG_SCRIPT and shard >= 0
+                    and (stops or session.attention & ATTENTION_SCRIPT)     # else it is confined
+                    and waits_to_publish(self, session, shard, spec.flags)):
+                return WAIT
         if unlikely(stops or shard != self.run_shard or raw != self.run_end
                     or self.run_count == RUN_COMMANDS_MAX or exceeds(length, BULK_BYTES)):
             close_run(self, session, shard >= 0)

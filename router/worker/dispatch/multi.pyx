@@ -23,7 +23,7 @@ from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.flushing cimport limit_round
 from router.worker.dispatch.rerouting cimport in_backoff
 from router.worker.dispatch.routing cimport (
-    ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless,
+    ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless, waits_to_publish,
 )
 from router.worker.dispatch.shard_set cimport ShardSet, shard_add, shard_after
 from router.worker.dispatch.short_ttls cimport needs_own_time
@@ -31,7 +31,7 @@ from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, split_command
 from sessions.buffers.ring cimport ring_is_empty, ring_last
 from sessions.core.session cimport (
-    ATTENTION_ASKING, ATTENTION_CACHING, HOLD, STATE_BLOCKED, TAKEN, Session,
+    ATTENTION_ASKING, ATTENTION_CACHING, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session,
 )
 
 cdef enum:
@@ -43,6 +43,7 @@ cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
+cdef uint32_t FLAGS_MAY_PUBLISH = F.PUBSUB | F.NO_MANDATORY_KEYS
 
 ALSO = -1
 """In place of a database in a watched key: its slot is migrating, and the target watches it too."""
@@ -100,6 +101,8 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
         shard = exec_shard(worker, session)
     if shard == WATCH_LOST or (shard == MANY_SHARDS and queue.count == 0):
         return HOLD
+    if queue.flags & FLAGS_MAY_PUBLISH and waits_to_publish(worker, session, shard, queue.flags):
+        return WAIT
     if shard == MANY_SHARDS:
         if unlikely(is_local(worker, queue)) and not session.watched:
             return run_locally(worker, session, queue)

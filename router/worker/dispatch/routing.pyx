@@ -15,7 +15,7 @@ from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, has_one_key
-from router.worker.dispatch.batches cimport Batches, some_are_busy
+from router.worker.dispatch.batches cimport Batches, await_replies, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.state cimport WorkerState
@@ -28,13 +28,15 @@ from sessions.push.observers cimport OBSERVES_EVENTS, OBSERVES_KEYS, is_observed
 
 cdef enum:
     KEY_INDEXES_MAX = 1024  # the host routes commands with more keys
-    EARLY_PUBLISH_RUNS_MAX = 128  # each PUBLISH scans the runs in flight
+    EARLY_PUBLISH_RUNS_MAX = 128  # each message scans the runs in flight
     NOTHING_IN_FLIGHT = -100
     HOME_BYTES_MAX = 512  # a longer argument is not taken for part of a key
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
 cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint32_t FLAG_LINKED = F.LINKED
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint32_t FLAGS_MESSAGE = F.PUBSUB | F.MAY_REPLICATE
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
 cdef frozenset LONG_COMMANDS = frozenset({"KEYS", "FLUSHALL", "FLUSHDB"})
@@ -44,6 +46,11 @@ cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t
     """The shard that owns a key of the scanned command."""
     cdef const Span *span = &batches.scan.spans[index]
     return batches.owner[key_slot(raw + span.offset, span.length)]
+
+
+cdef inline bint is_message(const CommandSpec *spec) noexcept:
+    """Command.publishes. Any shard can deliver a message, also to a shard channel."""
+    return spec.flags & FLAGS_MESSAGE == FLAGS_MESSAGE
 
 
 cdef inline bint may_await_index(WorkerState worker, const CommandSpec *spec) except -1:
@@ -103,10 +110,7 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
             worker.shard_count > 1 or may_await_index(worker, spec)
             or takes_long(worker, session, spec, raw)):
         return SEVERAL_SHARDS
-    elif worker.shard_count > 1 and spec.route_at:
-        session.publisher = ANY_PUBLISHER
-        return shard_of_argument(worker, raw, spec.route_at)
-    elif spec.id == <uint32_t>worker.publish_id and worker.shard_count > 1:
+    elif is_message(spec) and worker.shard_count > 1:
         return KEYLESS
     else:
         return ANY_SHARD
@@ -143,13 +147,13 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
 
 cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpec *spec,
                            const char *raw) noexcept:
-    """The shard of a PUBLISH, or of a script or EXEC (`spec` NULL) without keys. O(runs in flight)
+    """The shard of a message, or of a script or EXEC (`spec` NULL) without keys. O(runs in flight)
 
     It must follow the client's earlier commands, whose effects a subscriber may read at once. So it
     goes to their shard. If they are on several, it waits (-1) unless it `may_publish_early`.
     A script also waits if its keys are probably on another shard.
     """
-    cdef bint publishes = spec != NULL and spec.id == worker.publish_id
+    cdef bint publishes = spec != NULL and is_message(spec)
     cdef int32_t shard = shard_in_flight(worker, session)
     cdef int32_t home = -1 if spec == NULL or publishes else script_home(worker, raw)
     if home >= 0:
@@ -167,6 +171,37 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
     if publishes:
         session.publisher = shard
     return shard
+
+
+cdef bint waits_to_publish(WorkerState worker, Session session, int32_t shard,
+                           uint32_t flags) except -1:
+    """Stop the client if an EXEC or script with these flags could publish out of order on `shard`.
+
+    Shards run in parallel, so only one may have a client's messages in flight: its `publisher`.
+    A script need not become the publisher, as nothing follows it to another shard (rerouting).
+    """
+    cdef bint publishes = flags & FLAG_PUBSUB != 0
+    if worker.shard_count == 1 or session.pinned >= 0:
+        return False
+    if shard < 0:   # the coordinator or `route_keyless` picks one, after the earlier commands
+        session.publisher = ANY_PUBLISHER
+        return False
+    cdef bint is_ordered = session.publisher in (NO_PUBLISHER, shard)
+    if is_ordered and not publishes:
+        return False
+    cdef int32_t busy = SEVERAL_SHARDS
+    if ring_count(&session.ring) <= EARLY_PUBLISH_RUNS_MAX:
+        busy = shard_in_flight(worker, session)
+    if busy == NOTHING_IN_FLIGHT and not publishes:
+        session.publisher = NO_PUBLISHER
+    elif busy in (NOTHING_IN_FLIGHT, shard) or (is_ordered and may_publish_early(worker, session)):
+        session.publisher = shard
+    else:
+        worker.finish(session)
+        await_replies(session)
+        worker.host.pipeline_waits += 1
+        return True
+    return False
 
 
 cdef int32_t script_home(WorkerState worker, const char *raw) noexcept:
@@ -206,7 +241,7 @@ cdef int32_t shard_in_flight(WorkerState worker, Session session) noexcept:
 
 
 cdef bint may_publish_early(WorkerState worker, Session session) noexcept:
-    """Whether a PUBLISH may run while other shards still execute the client's earlier commands.
+    """Whether a message may go out while other shards still execute the client's earlier commands.
 
     Whatever a subscriber sends in response has a later position, and so sees their effects. That
     order does not cover other messages, invalidations, shard ports, replicas or the disk.
@@ -228,7 +263,7 @@ cdef bint may_publish_early(WorkerState worker, Session session) noexcept:
 cdef int32_t idle_shard(WorkerState worker, Session session, const char *publish) noexcept:
     """Spread messages by channel, which batches a hot channel's deliveries, and the rest by client.
 
-    `publish` is the scanned command if that is a PUBLISH, or else NULL.
+    `publish` is the scanned command if that is a message, or else NULL.
     """
     cdef int32_t step, shard, found
     for shard in range(worker.shard_count if some_are_busy(worker) else 0):
