@@ -20,6 +20,7 @@ from protocol.declaration import DeclarationError as DeclarationError
 from protocol.declaration import F as F
 from protocol.declaration import Keys as Keys
 from protocol.declaration import Place as Place
+from protocol.declaration import ScriptBy as ScriptBy
 from protocol.declaration import has_several
 from protocol.strategies import Compute, FanOut, PerKey, Strategy
 from protocol.strategies import Request as Request
@@ -46,6 +47,7 @@ def command(
     group: str = "",
     cross: Strategy | None = None,
     extended: bool = False,
+    script: ScriptBy | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as the handler of the command `name`.
 
@@ -92,6 +94,7 @@ def command(
             verbatim=verbatim,
             cross=cross,
             extended=extended,
+            script=script,
         )
         check_strategy(declared)
         declarations = getattr(handler, "commands", ())

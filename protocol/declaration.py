@@ -56,6 +56,14 @@ class Place(Enum):
     HOST = 4  # in the process that has the client's connection, which queries the shards involved
 
 
+class ScriptBy(Enum):
+    """How the first argument of a command identifies the script that it runs."""
+
+    TEXT = 1
+    DIGEST = 2
+    FUNCTION = 3
+
+
 @dataclass(frozen=True, slots=True)
 class Keys:
     """A Redis key spec: which of a command's arguments are keys, and how they are accessed.
@@ -111,12 +119,28 @@ class Command:
     cross: Strategy | None = None  # how it runs when its keys are on different shards
     # Whether it takes options beyond Redis's fixed arity, which COMMAND still reports.
     extended: bool = False
+    script: ScriptBy | None = None  # None: it runs no script
     id: int = -1  # index in the table
     subcommands: tuple[Command, ...] = field(default=())
 
     @property
     def container(self) -> str | None:
         return self.name.partition("|")[0] if "|" in self.name else None
+
+    @property
+    def is_broadcast(self) -> bool:
+        """Whether it is a write that every shard runs and logs, but replicas get only once."""
+        return self.place is Place.FANOUT and F.WRITE in self.flags
+
+    @property
+    def publishes(self) -> bool:
+        """Whether it sends a message to the channel that its first argument names."""
+        return F.PUBSUB | F.MAY_REPLICATE in self.flags
+
+    @property
+    def is_debuggable(self) -> bool:
+        """Whether SCRIPT DEBUG applies to it."""
+        return self.script in (ScriptBy.TEXT, ScriptBy.DIGEST)
 
     @property
     def is_independent(self) -> bool:

@@ -64,7 +64,7 @@ class Replicator(Worker):
         self.history = History(self.settings.pop("replication-next-start"))
         self.history.replid, self.history.offset = before.replid, before.offset
         self.history.on_new_id = self._history_changed
-        self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)
+        self.stream = Stream(boot, table, self.loop, self._emit, self._stream_broken, self._ask)
         self._checkpoint: Checkpoint = self.settings.pop("replication-checkpoint")
         self._has_taken_over = asyncio.Event()
         self._is_taking_over = self._checkpoint.is_used

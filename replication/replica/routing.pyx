@@ -59,11 +59,11 @@ cdef int kind_of(command, const CommandSpec *spec) except -1:
     if command.flags & (F.INTERNAL | F.NO_MANDATORY_KEYS) or spec.extractor == EXTRACT_MIGRATE:
         return UNSUPPORTED
     if command.place is Place.FANOUT:
-        return GLOBAL if F.WRITE in command.flags or command.group == "scripting" else UNSUPPORTED
+        return GLOBAL if command.is_broadcast or command.group == "scripting" else UNSUPPORTED
     if command.place is not Place.SHARD:
         return UNSUPPORTED
     if F.PUBSUB in command.flags:
-        return MESSAGE if F.MAY_REPLICATE in command.flags else UNSUPPORTED
+        return MESSAGE if command.publishes else UNSUPPORTED
     return KEYED if command.flags & (F.WRITE | F.READONLY) else UNSUPPORTED
 
 

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import final
 
 from actors.ipc.rounds import Rounds
+from protocol.table import NativeTable
 from replication.stream.merger import Merger
 from replication.stream.ring import Ring
 from sessions.net.poller import Poller
@@ -24,6 +25,7 @@ class Collector:
     on_poll: Callable[[], None] | None
     def __init__(
         self,
+        table: NativeTable,
         path: Path,
         rounds: Rounds,
         shards: int,

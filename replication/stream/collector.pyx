@@ -80,9 +80,9 @@ cdef class Collector:
     cdef int64_t _emitted_bytes  # since then
     cdef double _paced_at, _level   # of the leaky bucket
 
-    def __init__(self, path, rounds, shards, loop, emit, broken, poller=None):
+    def __init__(self, table, path, rounds, shards, loop, emit, broken, poller=None):
         self._poller = poller
-        self.merger = Merger()
+        self.merger = Merger(table)
         self.shards = shards
         self._rounds = rounds
         self._path = path

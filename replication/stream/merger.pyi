@@ -1,5 +1,6 @@
 from typing import final
 
+from protocol.table import NativeTable
 from replication.stream.ring import Ring
 
 class StreamBroken(Exception): ...
@@ -11,7 +12,7 @@ class Merger:
     Each write has a stamp, which is its position in the order that all shards share.
     """
 
-    def __init__(self, queue_bytes_max: int = ...) -> None: ...
+    def __init__(self, table: NativeTable, queue_bytes_max: int = ...) -> None: ...
     def add(self, ring: Ring) -> None:
         """Add a shard's ring buffer, which is then read until it is closed and empty."""
 

@@ -8,16 +8,16 @@ Contract
    all its locks then, so the records that its other parts overtake are for other keys. Nothing
    passes a transaction with a missing part, unless `merge` is told to defer it. It still holds
    its locks then, and goes out ahead of all other records once it is complete.
-3. FLUSHALL, FLUSHDB, SWAPDB, FUNCTION and FT.* are in every part. Each goes out once, after what
-   precedes it in all parts. So does a cross-shard command, in place of the marks (protocol/marks)
-   that the shards of all its keys have logged.
+3. A write that is declared to run on every shard, such as FLUSHALL, is in every part. It goes out
+   once, after what precedes it in all parts. So does a cross-shard command, in place of the marks
+   (protocol/marks) that the shards of all its keys have logged.
 4. Other records are copied without parsing. The output never ends inside a transaction.
 """
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
-from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memmove, memset, strncasecmp, strncmp
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint32_t, uint64_t
+from libc.string cimport memcpy, memmove, memset, strncmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
@@ -25,6 +25,8 @@ from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
+from protocol.resp cimport Span
+from protocol.table cimport NativeTable
 from replication.stream.ring cimport (
     RING_BEHIND, RING_CLOSED, RING_OVERFLOWED, Frame, Ring, load_acquire,
 )
@@ -111,16 +113,16 @@ cdef inline bint is_part(const Frame *frame) noexcept nogil:
     return frame.transaction & PARTICIPANTS_MAX > 0
 
 
-cdef bint is_global(const char *command) noexcept nogil:
-    read_length(&command)
-    cdef size_t n = read_length(&command)
-    if n > 3 and command[2] == c".":
-        return not strncasecmp(command, b"FT.", 3)
-    if n == 8:
-        return not strncasecmp(command, b"FLUSHALL", n) or not strncasecmp(command, b"FUNCTION", n)
-    if n == 7:
-        return not strncasecmp(command, b"FLUSHDB", n)
-    return n == 6 and not strncasecmp(command, b"SWAPDB", n)
+cdef int32_t command_id(NativeTable table, const char *command) noexcept:
+    """The ID of a RESP command or its subcommand; negative if it is unknown."""
+    cdef const char *at = command
+    cdef Span spans[2]
+    cdef uint32_t i, count = <uint32_t>min(read_length(&at), 2)
+    for i in range(count):
+        spans[i].length = read_length(&at)
+        spans[i].offset = at - command
+        at += spans[i].length + 2
+    return table.lookup(command, spans, count)
 
 
 cdef inline bint is_mark(const char *command) noexcept nogil:
@@ -151,6 +153,8 @@ cdef Arguments read_arguments(const char **at, size_t count) noexcept nogil:
 
 @cython.final
 cdef class Merger:
+    cdef NativeTable table
+    cdef bytes broadcasts       # by command ID: whether every part has it
     cdef list queues
     cdef dict transactions      # by number, until they go out
     cdef list completed         # the numbers of deferred transactions that are due
@@ -168,7 +172,9 @@ cdef class Merger:
     cdef readonly uint64_t blocked_on
     cdef readonly bint idle
 
-    def __cinit__(self, size_t queue_bytes_max=QUEUE_BYTES_MAX):
+    def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX):
+        self.table = table
+        self.broadcasts = bytes([command.is_broadcast for command in table.table])
         self.queues = []
         self.transactions = {}
         self.completed = []
@@ -463,12 +469,16 @@ cdef class Merger:
         if self.shares.size > KEEP_BYTES:
             buffer_free(&self.shares)
 
+    cdef bint _is_broadcast(self, const char *command) noexcept:
+        cdef int32_t id = command_id(self.table, command)
+        return id >= 0 and PyBytes_AS_STRING(self.broadcasts)[id]
+
     cdef int _emit_until_shared(self, Part part) except -1:
         cdef const char *command
         cdef size_t n
         while part.at < <size_t>len(part.commands):
             command = PyBytes_AS_STRING(part.commands) + part.at
-            if is_global(command) or is_mark(command):
+            if is_mark(command) or self._is_broadcast(command):
                 break
             n = command_length(command)
             if not read_select(command, n, &part.database):

@@ -14,6 +14,7 @@ from typing import Any
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlFailure
 from actors.ipc.messages import SnapshotRequest, ToRouter
+from protocol.table import NativeTable
 from replication.stream.collector import Collector
 from replication.stream.endpoint import SnapshotReply, listen, stream_path
 from replication.stream.snapshot import Rdb, SyncError, receive, spool
@@ -35,12 +36,14 @@ class Stream:
     def __init__(
         self,
         boot: Boot,
+        table: NativeTable,
         loop: asyncio.AbstractEventLoop,
         emit: Callable[[bytes], None],
         broken: Callable[[str], None],
         ask: Callable[[ToRouter], Awaitable[Any]],
     ) -> None:
         self._directory = boot.directory
+        self._table = table
         self._rounds = boot.rounds
         self._shards = len(boot.topology.shards)
         self._loop = loop
@@ -118,7 +121,14 @@ class Stream:
     def _open(self) -> Collector:
         path = stream_path(self._directory)
         self.collector = Collector(
-            path, self._rounds, self._shards, self._loop, self._emit, self._break, self.poller
+            self._table,
+            path,
+            self._rounds,
+            self._shards,
+            self._loop,
+            self._emit,
+            self._break,
+            self.poller,
         )
         self._configure(self.collector)
         return self.collector

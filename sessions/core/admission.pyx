@@ -278,6 +278,6 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
             dispatcher.table.table.by_id[spec.id].container == "CLIENT"):
         session.attention |= ATTENTION_CLIENT
     if session.attention & ATTENTION_DEBUG and (
-            dispatcher.table.table.by_id[spec.id].name.startswith("EVAL")):
+            dispatcher.table.table.by_id[spec.id].is_debuggable):
         return HOSTED
     return ADMITTED

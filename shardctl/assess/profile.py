@@ -66,7 +66,7 @@ class Draft:
         self.microseconds += COMMAND_US + KEY_US * len(keys) + SCRIPT_US * _is_script(command)
         self.use(keys)
         self.lacks_keys |= _is_script(command) and not keys
-        if command.name.startswith("SORT"):
+        if any(spec.first == 0 for spec in command.keys):  # patterns name keys, as in SORT
             self.has_patterns |= any(b"*" in word for word in arguments[2:])
 
     def use(self, keys: list[bytes]) -> None:
@@ -265,7 +265,7 @@ def _is_shared(client: str) -> bool:
 
 
 def _is_script(command: Command) -> bool:
-    return command.name.startswith(("EVAL", "FCALL"))
+    return command.script is not None
 
 
 def _keys(command: Command, arguments: list[bytes]) -> list[bytes]:

@@ -11,7 +11,7 @@ from typing import Final
 
 from protocol.commands import Command, CommandTable
 from protocol.introspection.key_specs import key_positions
-from protocol.modules import QUERIES, module_of
+from protocol.modules import QUERIES, module_category, module_of
 from protocol.reply import Reply
 from protocol.table import NativeTable
 from shardctl.assess.monitor import Line
@@ -103,7 +103,7 @@ class Refusals:
         elif module and module.name == "search":
             return ""
         keys = [args[at] for at, _ in key_positions(command, args) or ()]
-        is_digest = command.name.startswith("TDIGEST.")  # a new one takes at most 1 MiB
+        is_digest = module_category(command.name) == "tdigest"  # a new one takes at most 1 MiB
         if keys and module and not is_digest and (seed := SEEDS.get(module.name)):
             self._error([seed[0], keys[0], *seed[1:]])
         error = self._error(args)

@@ -25,6 +25,7 @@ from protocol.introspection.unsupported import (
     data_type,
     written_key,
 )
+from protocol.modules import module_category
 from protocol.numbers import parse_int64
 from router.table import full_table
 
@@ -148,7 +149,7 @@ class TypeFilter:
         command = self._table[text]
         positions = (len(words) >= abs(command.arity) and key_positions(command, words)) or []
         found = [one for one in positions if (self._database, words[one[0]]) in self._lookalikes]
-        is_shared = command.group in ("set", "bitmap") or name.startswith(b"TDIGEST.")
+        is_shared = command.group in ("set", "bitmap") or module_category(text) == "tdigest"
         for at, spec in found:
             if is_shared and len(positions) == 1:
                 return True

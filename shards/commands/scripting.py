@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from persistence.rdb.libraries import pack_libraries, unpack_libraries
-from protocol.commands import F, Keys, Place, Request, Response, command
+from protocol.commands import F, Keys, Place, Request, Response, ScriptBy, command
 from protocol.errors import CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
 from protocol.introspection.help import help_reply
@@ -27,37 +27,57 @@ READ_KEYS = Keys(3, count_at=2, flags="RO ACCESS")
 UNKNOWN_USE = "We cannot tell how the keys will be used so we assume the worst, "
 
 
-@command("EVAL", keys=replace(ANY_KEYS, notes=UNKNOWN_USE + "RW and UPDATE"), **WRITES)
+@command(
+    "EVAL",
+    script=ScriptBy.TEXT,
+    keys=replace(ANY_KEYS, notes=UNKNOWN_USE + "RW and UPDATE"),
+    **WRITES,
+)
 @native_only
 def evaluate() -> None:
     """Run a Lua script. The cost depends on the script."""
 
 
-@command("EVALSHA", keys=ANY_KEYS, **WRITES)
+@command("EVALSHA", script=ScriptBy.DIGEST, keys=ANY_KEYS, **WRITES)
 @native_only
 def evaluate_digest() -> None:
     """Run a cached script by its SHA1. The cost depends on the script."""
 
 
-@command("EVAL_RO", keys=replace(READ_KEYS, notes=UNKNOWN_USE + "RO and ACCESS"), **READS)
+@command(
+    "EVAL_RO",
+    script=ScriptBy.TEXT,
+    keys=replace(READ_KEYS, notes=UNKNOWN_USE + "RO and ACCESS"),
+    **READS,
+)
 @native_only
 def evaluate_read_only() -> None:
     """Run a read-only Lua script. The cost depends on the script."""
 
 
-@command("EVALSHA_RO", keys=READ_KEYS, **READS)
+@command("EVALSHA_RO", script=ScriptBy.DIGEST, keys=READ_KEYS, **READS)
 @native_only
 def evaluate_digest_read_only() -> None:
     """Run a cached read-only script by its SHA1. The cost depends on the script."""
 
 
-@command("FCALL", keys=replace(ANY_KEYS, notes=UNKNOWN_USE + "RW and UPDATE"), **WRITES)
+@command(
+    "FCALL",
+    script=ScriptBy.FUNCTION,
+    keys=replace(ANY_KEYS, notes=UNKNOWN_USE + "RW and UPDATE"),
+    **WRITES,
+)
 @native_only
 def call_function() -> None:
     """Call a library function. The cost depends on the function."""
 
 
-@command("FCALL_RO", keys=replace(READ_KEYS, notes=UNKNOWN_USE + "RO and ACCESS"), **READS)
+@command(
+    "FCALL_RO",
+    script=ScriptBy.FUNCTION,
+    keys=replace(READ_KEYS, notes=UNKNOWN_USE + "RO and ACCESS"),
+    **READS,
+)
 @native_only
 def call_function_read_only() -> None:
     """Call a read-only library function. The cost depends on the function."""

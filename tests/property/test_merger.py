@@ -12,11 +12,19 @@ from replication.stream.producer import Producer
 from replication.stream.ring import HEADER_BYTES, Ring
 from tests.differential.test_effects import split
 from tests.support.resp_client import encode
+from tests.support.shard import TABLE
 from tests.support.soak import scaled
 
 Logged = tuple[int, tuple[bytes, ...]]  # database, arguments
 MULTI, EXEC, SELECT_0 = encode("MULTI"), encode("EXEC"), encode("SELECT", 0)
-GLOBALS = [(b"FLUSHALL",), (b"flushdb", b"ASYNC"), (b"SwapDB", b"0", b"1"), (b"FUNCTION", b"FLUSH")]
+GLOBALS = [
+    (b"FLUSHALL",),
+    (b"flushdb", b"ASYNC"),
+    (b"SwapDB", b"0", b"1"),
+    (b"FUNCTION", b"FLUSH"),
+    (b"FT.DROPINDEX", b"index"),
+]
+KEYED = [b"SET", b"FT.SUGDEL", b"function.x"]
 
 
 def number_of(counter: int, participants: int) -> int:
@@ -55,7 +63,7 @@ def normal(commands: list[Logged]) -> list[Logged]:
 class Model:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.merger = Merger()
+        self.merger = Merger(TABLE)
         self.producers = [self.new_producer() for _ in range(self.random.randint(1, 5))]
         self.now = 0
         self.expected: list[tuple[int, list[Logged]]] = []
@@ -70,7 +78,10 @@ class Model:
         random = self.random
         values = [b"", MULTI, SELECT_0, b"FLUSHALL", random.randbytes(random.randrange(300))]
         return [
-            (random.choice([0, 0, 1, 12]), (b"SET", b"%d" % shard, random.choice(values)))
+            (
+                random.choice([0, 0, 1, 12]),
+                (random.choice(KEYED), b"%d" % shard, random.choice(values)),
+            )
             for _ in range(random.choice([0, 1, 1, 3]))
         ]
 
@@ -151,7 +162,7 @@ def test_the_stream_is_always_a_prefix_of_the_history(seed: int) -> None:
 
 
 def test_a_part_does_not_overtake_a_record_with_the_same_stamp() -> None:
-    merger = Merger()
+    merger = Merger(TABLE)
     first, second = join(merger), join(merger)
     first.add(1, number_of(1, 2), 0, 0, encode("INCR", "a"))
     second.add(1, 0, 0, 0, encode("DEL", "b"))
@@ -160,7 +171,7 @@ def test_a_part_does_not_overtake_a_record_with_the_same_stamp() -> None:
 
 
 def test_an_empty_part_without_its_peers_blocks_nothing() -> None:
-    merger = Merger()
+    merger = Merger(TABLE)
     producer = join(merger)
     producer.add(1, number_of(1, 2), 0, 0, b"")
     producer.add(2, 0, 0, 0, encode("DEL", "a"))
@@ -168,7 +179,7 @@ def test_an_empty_part_without_its_peers_blocks_nothing() -> None:
 
 
 def test_one_record_may_exceed_every_limit() -> None:
-    merger = Merger(200)
+    merger = Merger(TABLE, 200)
     producer = join(merger, 64, spill_bytes_max=200)
     commands = [encode("SET", "a", "x" * 5000), encode("DEL", "b")]
     for stamp, command in enumerate(commands, 1):
@@ -181,7 +192,7 @@ def test_one_record_may_exceed_every_limit() -> None:
 
 
 def test_a_shard_discards_its_records_beyond_the_spill_limit() -> None:
-    merger = Merger()
+    merger = Merger(TABLE)
     producer = join(merger, 64, spill_bytes_max=200)
     for stamp in range(1, 20):
         producer.add(stamp, 0, 0, 0, encode("DEL", "a"))
@@ -193,7 +204,7 @@ def test_a_shard_discards_its_records_beyond_the_spill_limit() -> None:
 
 
 def test_the_queue_behind_an_incomplete_transaction_is_limited() -> None:
-    merger = Merger(200)
+    merger = Merger(TABLE, 200)
     producer = join(merger)
     producer.add(1, number_of(1, 2), 0, 0, encode("DEL", "a"))
     assert (merger.merge(1), merger.blocked_on) == (b"", number_of(1, 2))

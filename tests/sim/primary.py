@@ -25,6 +25,7 @@ from tests.sim.router import MovingWorld
 from tests.sim.sharers import Call, Sharer, live
 from tests.sim.world import Options, SimShard
 from tests.support.resp_client import ReplySplitter, encode
+from tests.support.shard import TABLE
 from tests.support.snapshots import save
 
 MERGE_CHANCE = 0.1
@@ -70,7 +71,7 @@ class Primary(MovingWorld):
     def __init__(self, seed: int, directory: Path, ring_bytes: int = 4096) -> None:
         super().__init__(seed, Options(clients=0, deaths=0, hang_ups=0), directory, moves=0)
         self.scripts: list[Sharer] = []
-        self.merger = Merger()
+        self.merger = Merger(TABLE)
         self.producers: list[Producer] = []
         for shard in self.shards:
             ring = Ring(bytearray(HEADER_BYTES + ring_bytes))

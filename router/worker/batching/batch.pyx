@@ -1,5 +1,6 @@
 """See batch.pxd."""
 
+from protocol.commands import ScriptBy
 from protocol.errors import LOADING, CommandError
 from protocol.instants import LOCK_WAIT_MS_MAX
 from protocol.knobs import knob
@@ -246,7 +247,7 @@ cdef int discard_speculation(Batch batch) except -1:
     by_id = batch.dispatcher.table.table.by_id
     names = {command.script for member in batch.members for command in (<Member>member).commands
              if command.script is not None
-             and by_id[command.header.id].name in ("FCALL", "FCALL_RO")}
+             and by_id[command.header.id].script is ScriptBy.FUNCTION}
     if any([(<Member>member).has_scripts for member in batch.members]):
         args = [b"SHARDIS.DISCARD", b"%d" % batch.id, *sorted(names)]
         batch.send(batch.home, RUN_REPLY_OFF, add_command(None, batch.dispatcher.table, args, 0))

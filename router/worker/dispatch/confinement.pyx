@@ -3,11 +3,11 @@
 import hashlib
 
 from lua.key_proof import uses_only_keys
-from protocol.commands import F, Place
+from protocol.commands import F, Place, ScriptBy
+from protocol.modules import module_of
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
-from libc.string cimport memchr
 
 from actors.ipc.page cimport atomic_load
 from actors.ipc.script_removals cimport script_removals
@@ -28,9 +28,7 @@ cdef enum Naming:
     BY_TEXT = 1
     BY_DIGEST = 2
 
-cdef dict NAMINGS = {
-    "EVAL": BY_TEXT, "EVAL_RO": BY_TEXT, "EVALSHA": BY_DIGEST, "EVALSHA_RO": BY_DIGEST,
-}
+cdef dict NAMINGS = {ScriptBy.TEXT: BY_TEXT, ScriptBy.DIGEST: BY_DIGEST}
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
 cdef uint32_t FLAGS_UNCONFINED = (
     F.PUBSUB | F.NO_MANDATORY_KEYS | F.TOUCHES_ARBITRARY_KEYS | F.LINKED)
@@ -62,13 +60,13 @@ cdef class Confinement:
     def __init__(self, NativeTable table not None, find_script=None):
         self.table = table
         self.find_script = find_script
-        self.namings = bytes([NAMINGS.get(command.name, 0) for command in table.table.by_id])
+        self.namings = bytes([NAMINGS.get(command.script, 0) for command in table.table.by_id])
         self.texts, self.digests = {}, {}
 
     def key_range(self, bytes name not None):
         """See `uses_only_keys`. Module commands may use state beside their keys."""
         cdef int32_t id = self.table.find(name, len(name))
-        if id < 0 or memchr(<const char *>name, c".", len(name)):
+        if id < 0 or module_of(self.table.table.by_id[id].name):
             return None
         cdef const CommandSpec *spec = &self.table.specs[id]
         if (spec.place != PLACE_SHARD or spec.key_mode != KEYS_RANGE or spec.incomplete

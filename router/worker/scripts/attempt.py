@@ -14,7 +14,7 @@ from typing import Final
 
 from lua.hosted import HostedScripts
 from lua.session import ScriptSession
-from protocol.commands import Command
+from protocol.commands import Command, F, ScriptBy
 from protocol.errors import CommandError
 from protocol.reply import Reply
 from router.worker.calls.fiber import active_ns, wait
@@ -81,8 +81,8 @@ class Attempt:
         self.is_group = len(group) > 1
         scripts.in_exec = shards.transaction.is_granted
         route = self._admit(command, group[0])
-        how = READ_ONLY if command.name.endswith("_RO") else 0
-        how |= FUNCTION if command.name.startswith("FCALL") else 0
+        how = READ_ONLY if F.READONLY in command.flags else 0
+        how |= FUNCTION if command.script is ScriptBy.FUNCTION else 0
         guesser = Guesser(self.log, self, habits, len(group))
         guesser.is_timed = scripts.limit_ms > 0
         scripts.owner = self

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from lua.console import Console
 from lua.debugger import Debugger
-from protocol.commands import Command
+from protocol.commands import Command, ScriptBy
 from protocol.errors import CommandError
 from router.worker.calls.fiber import run_in_fiber, wait
 from router.worker.calls.log import CallLog
@@ -120,7 +120,7 @@ class ScriptEnds(Exception):
 
 def is_debugged(session: Session, command: Command) -> bool:
     """Return whether this command is a script that the client wants to debug."""
-    return session.debugs != 0 and command.name.startswith("EVAL")
+    return session.debugs != 0 and command.is_debuggable
 
 
 async def debug(
@@ -130,7 +130,7 @@ async def debug(
     new_interpreter: Callable[[], HostedScripts],
 ) -> bytes:
     """Debug an EVAL-family command, and return its raw reply. Raises CommandError, ShardLost."""
-    if command.name.startswith("EVALSHA"):
+    if command.script is ScriptBy.DIGEST:
         raise CommandError(NOT_BY_DIGEST if len(args[1]) == DIGEST_CHARACTERS else NO_SCRIPT)
     settings = shards.settings
     interruptions: list[BaseException] = []

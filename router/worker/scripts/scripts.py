@@ -22,7 +22,7 @@ from typing import Final
 
 from lua.hosted import HostedScripts
 from lua.runaways import Runaways
-from protocol.commands import Command
+from protocol.commands import Command, ScriptBy
 from protocol.errors import CommandError
 from protocol.knobs import knob
 from router.worker.calls.fiber import run_in_fiber, running_ns, wait
@@ -275,7 +275,7 @@ class ScriptHost:
         scripts.refused_writes = self.refused_writes
         scripts.refused_data = self.refused_data
         try:
-            if command.name.startswith("FCALL"):
+            if command.script is ScriptBy.FUNCTION:
                 scripts.require_library(source, group[0][1])
                 shards.on_abort.append(partial(scripts.functions.discard_run, group[0][1]))
             else:
@@ -344,7 +344,7 @@ def add_contended(shards: Shards, profile: Profile, needs: Needs) -> None:
 
 
 def has_text(command: Command) -> bool:
-    return command.name in ("EVAL", "EVAL_RO")
+    return command.script is ScriptBy.TEXT
 
 
 def name_of(command: Command, args: list[bytes]) -> tuple[bytes, bytes]:
@@ -354,7 +354,7 @@ def name_of(command: Command, args: list[bytes]) -> tuple[bytes, bytes]:
     """
     if has_text(command):
         return b"EVALSHA", hashlib.sha1(args[1]).hexdigest().encode()
-    return b"FCALL" if command.name.startswith("FCALL") else b"EVALSHA", args[1].lower()
+    return b"FCALL" if command.script is ScriptBy.FUNCTION else b"EVALSHA", args[1].lower()
 
 
 def confirm_source(source: bytes, answer: bytes) -> None:

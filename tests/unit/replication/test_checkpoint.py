@@ -16,6 +16,7 @@ from replication.stream.producer import Producer
 from replication.stream.ring import HEADER_BYTES, Ring
 from tests.differential.test_effects import split
 from tests.support.resp_client import encode
+from tests.support.shard import TABLE
 
 NOWHERE = {}, {}
 
@@ -28,7 +29,7 @@ def rings_of(count, size=1 << 16):
 
 
 def merger_of(rings):
-    merger = Merger()
+    merger = Merger(TABLE)
     for ring in rings:
         merger.add(ring)
     return merger

@@ -18,6 +18,7 @@ from replication.stream.collector import Collector
 from replication.stream.producer import Producer
 from replication.stream.ring import HEADER_BYTES, Ring
 from tests.support.resp_client import encode
+from tests.support.shard import TABLE
 
 QUICK, SLOW = collector.POLL_SECONDS, collector.POLL_SECONDS * collector.BUSY_POLL_PERIODS
 
@@ -35,7 +36,7 @@ class Rig:
         path = Path(directory, "stream")
         self.rounds = Mock(wraps=Rounds())
         self.collector = Collector(
-            path, self.rounds, 1, self.loop, self.emitted.extend, pytest.fail
+            TABLE, path, self.rounds, 1, self.loop, self.emitted.extend, pytest.fail
         )
         ring = Ring(bytearray(HEADER_BYTES + (2 << 20)))
         self.collector.merger.add(ring)

@@ -6,6 +6,7 @@ from replication.primary.lag import WriteLag
 from replication.stream.merger import Merger
 from tests.property.test_merger import SELECT_0, join, number_of
 from tests.support.resp_client import encode
+from tests.support.shard import TABLE
 
 
 class Primary:
@@ -42,7 +43,7 @@ def test_every_replica_lags_while_the_stream_is_held_up():
 
 
 def test_writes_can_pass_a_transaction_that_waits_for_a_busy_shard():
-    merger, number = Merger(), number_of(1, 2)
+    merger, number = Merger(TABLE), number_of(1, 2)
     idle, busy = join(merger), join(merger)
     a, b, c, d = (encode("INCR", key) for key in "abcd")
     idle.add(1, number, 0, 0, a)

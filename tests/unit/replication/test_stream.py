@@ -25,7 +25,7 @@ from replication.stream.source import Stream
 from shards.durability import saving
 from shards.execution.batch.replay import Replay, run_part
 from tests.support.resp_client import encode
-from tests.support.shard import START_MS, Shard, Word
+from tests.support.shard import START_MS, TABLE, Shard, Word
 from tests.support.snapshots import digest, load
 
 REPLID = "0f3a9c1b7e5d2468ace013579bdf86420eca97b5"
@@ -68,7 +68,9 @@ class Rig:
         self.reasons: list[str] = []
         boot: Any = SimpleNamespace(directory=directory, epoch=1, rounds=self.rounds, topology=self)
         loop = asyncio.get_running_loop()
-        self.stream = Stream(boot, loop, self.emitted.extend, self.reasons.append, self.answer)
+        self.stream = Stream(
+            boot, TABLE, loop, self.emitted.extend, self.reasons.append, self.answer
+        )
 
     async def answer(self, message: ToChild) -> Any:
         if message["op"] == "stream-switch":
