@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       # It fails if an oracle or a tool is missing. The tests with network namespaces need root.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run

@@ -11,7 +11,7 @@ jobs:
   version:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - name: Compare the tag with the versions of the server and the chart
         run: |
           version=${GITHUB_REF_NAME#v}
@@ -34,11 +34,11 @@ jobs:
         python: [cp311, cp312, cp313, cp314]
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
-      - run: pipx run cibuildwheel --archs native --output-dir dist
+      - uses: actions/checkout@v5
+      - run: pipx run cibuildwheel==4.4.0 --archs native --output-dir dist
         env:
           CIBW_BUILD: ${{ matrix.python }}-manylinux*
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: wheel-${{ matrix.python }}-${{ matrix.runner }}
           path: dist/*.whl
@@ -46,10 +46,10 @@ jobs:
   sdist-and-chart:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - run: make release chart
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: sdist-and-chart
           path: |
@@ -59,10 +59,11 @@ jobs:
   image:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: make image IMAGE="shardis:${GITHUB_REF_NAME#v}"
+      - run: .ci/try-image "shardis:${GITHUB_REF_NAME#v}"
       - run: docker save shardis | gzip >"shardis-image-${GITHUB_REF_NAME#v}.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: image
           path: shardis-image-*.tar.gz
@@ -73,7 +74,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: dist
           merge-multiple: true

@@ -3,13 +3,13 @@ description: Install Python, micromamba and the tools that tests use, and restor
 runs:
   using: composite
   steps:
-    - uses: actions/setup-python@v5
+    - uses: actions/setup-python@v6
       with:
         python-version: "3.11"
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
     - run: sudo apt-get update -qq && sudo RUNLEVEL=1 apt-get install -y -qq haproxy tini
       shell: bash
-    - uses: actions/cache@v4
+    - uses: actions/cache@v5
       with:
         path: ~/.cache/shardis/extensions
         key: extensions-${{ hashFiles('**/*.pyx', '**/*.pxd') }}
