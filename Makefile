@@ -1,4 +1,4 @@
-# Needs python3 (3.11 or later, with headers), a C compiler and make; the rest installs itself into
+# Needs python3 (3.11 to 3.14, with headers), a C compiler and make; the rest installs itself into
 # .venv. `make VENV=` uses the interpreter as it is instead. Options go into ARGS and TESTS:
 #   make serve ARGS="--port 7000 --shards 4"      make test TESTS=tests/unit
 
@@ -42,8 +42,40 @@ INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 .PHONY: help build probes serve man docs reference release image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
 .PHONY: extensions quick test-safety test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
+define HELP
+build             Compile the extensions, after installing what they need into .venv
+serve             Build, then run a server and its dashboard; options go into ARGS
+test              Run the main tests, or those in TESTS
+quick             Run the unit tests and short simulations, without a reference server
+test-safety       Run the tests against data loss: crashes, full disks, backups and failovers
+test-extended     Run the tests of tools, third-party libraries, the browser and operations
+test-distributed  Run the longer replication, Sentinel and cluster tests
+test-wheel        Install and start wheels with the newest Python and the oldest dependencies
+soak              Run every test at full length, for several hours
+asan              Run tests under AddressSanitizer and UBSan: asan-unit, then asan-server
+debug             Run tests on a build with assertions
+check             Run check-static and check-tree
+check-static      Run the next four checks
+check-style       Lint the Python code and check its formatting
+check-cython      Lint the Cython code
+check-types       Check the type annotations
+check-stubs       Compare the .pyi stubs with the compiled extensions
+check-tree        Check the import layers and the layout of the source tree
+oracles           Install the Redis and Valkey servers that the tests compare with
+probes            Compile the extensions that only the tests use
+bench             Benchmark against Redis and Valkey
+limits            Check the limits on latency and CPU time, on an idle machine
+docs              Build the manual as a website, in build/docs
+man               Build the man pages, in build/man
+reference         Regenerate docs/reference
+release           Build an sdist and a wheel, in dist
+image             Build the Docker image, named IMAGE
+chart             Package the Helm chart, in dist
+clean             Delete everything that was built, and .venv
+endef
+
 help:
-	@echo "make build | serve | man | docs | reference | release | image | chart | oracles | quick | test | test-safety | test-extended | test-distributed | check | bench | limits | asan | debug | soak | clean"
+	@:$(info $(HELP))
 
 build: $(BUILT)
 
@@ -214,7 +246,7 @@ clean:
 # out after a minute. `make VENV=` installs into the interpreter given, if its system lets pip do so.
 .stamps/python:
 	@mkdir -p .stamps
-	@command -v $(PYTHON) >/dev/null || { echo "$(PYTHON) is missing: install Python 3.11 or later"; exit 1; }
+	@command -v $(PYTHON) >/dev/null || { echo "$(PYTHON) is missing: install Python 3.11 to 3.14"; exit 1; }
 	@$(PYTHON) scripts/check_machine.py "$(VENV)"
 	@if test -n "$(VENV)"; \
 	then rm -rf $(VENV) && $(PYTHON) -m venv $(VENV) && echo $(VENV)/bin/python > $@; \

@@ -14,6 +14,7 @@ import sysconfig
 import tempfile
 
 OLDEST = (3, 11)
+NEWEST = (3, 14)
 
 
 def missing(venv):
@@ -25,6 +26,11 @@ def missing(venv):
     if sys.version_info < OLDEST:
         yield f"Python {found} is too old: {oldest} or later is needed (make PYTHON=...)"
         return
+    if sys.version_info[:2] > NEWEST and os.environ.get("SHARDIS_UNTESTED_PYTHON") != "1":
+        yield (
+            f"Python {found} is untested: use {oldest} to {NEWEST[0]}.{NEWEST[1]} "
+            "(make PYTHON=...), or set SHARDIS_UNTESTED_PYTHON=1 to build anyway"
+        )
     if venv and not has_venv():
         yield (
             "Python has no venv module: install python3-venv (Debian: apt install python3-venv), "

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -81,6 +82,14 @@ def test_commands_in_the_pages_can_be_run() -> None:
             named = {word[2:] for word in words if re.match(r"--[a-z]", word)}
             assert named - {"version", "check-system", "help"} <= {*BY_NAME, *LINES_ONLY}, shown
     assert seen == {"make", "shardctl", "shardis-server"}
+
+
+def test_make_help_explains_each_target() -> None:
+    declared = " ".join(re.findall(r"^\.PHONY: (.*)", text_of(Path("Makefile")), re.MULTILINE))
+    steps = re.compile(r"help|extensions|(copy|build|asan)-.*")  # of other targets
+    shown = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    explained = set(re.findall(r"^([a-z-]+)  +\w", shown, re.MULTILINE))
+    assert explained == {name for name in declared.split() if not steps.fullmatch(name)}
 
 
 def _all_commands(found: click.Command | None) -> Iterator[click.Command]:

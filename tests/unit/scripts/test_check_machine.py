@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+
+from scripts import check_machine
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -114,3 +118,18 @@ def test_make_stops_there_and_never_breaks_the_packages_of_the_system(
     assert not (tmp_path / ".venv").exists()
     assert not (tmp_path / ".stamps" / "python").exists()
     assert "break-system-packages" not in (ROOT / "Makefile").read_text()
+
+
+def test_a_python_newer_than_the_tested_ones_needs_consent(monkeypatch) -> None:
+    def problems(minor):
+        with monkeypatch.context() as patch:
+            patch.setattr(check_machine, "sys", SimpleNamespace(version_info=(3, minor, 1)))
+            return list(check_machine.missing(""))
+
+    newest = int(re.findall(r"Python :: 3\.(\d+)", (ROOT / "pyproject.toml").read_text())[-1])
+    monkeypatch.delenv("SHARDIS_UNTESTED_PYTHON", raising=False)
+    assert problems(newest) == []
+    (problem,) = problems(newest + 1)
+    assert f"3.{newest + 1} is untested" in problem
+    monkeypatch.setenv("SHARDIS_UNTESTED_PYTHON", "1")
+    assert problems(newest + 1) == []
