@@ -2,8 +2,8 @@
 
     shardis-server [file] [--directive value ...] [-]
 
-Each option becomes a config line that is applied after the file. For example, `--port 7000` becomes
-`port 7000`. A "-" as the first or last argument also reads config lines from stdin.
+Each option becomes a config line that is applied after the file. For example, `--port 7000` and
+`--port=7000` become `port 7000`. A "-" as the first or last argument also reads lines from stdin.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import os
 import platform
+import re
 import sys
 from collections.abc import Sequence
 from typing import Final, TextIO
@@ -33,7 +34,8 @@ Usage: {PROGRAM} [/path/to/shardis.conf] [options] [-]
        {PROGRAM} -h or --help
        {PROGRAM} --check-system [/path/to/shardis.conf] [options]
 
-Config files use redis.conf syntax. Any directive can be an option, which overrides the file.
+Config files use redis.conf syntax. Any directive can be an option, which overrides the file:
+write --name value, or --name=value.
 
 Examples:
        {PROGRAM}
@@ -42,6 +44,7 @@ Examples:
        echo 'maxclients 500' | {PROGRAM} -
        {PROGRAM} /etc/shardis.conf --client-output-buffer-limit "pubsub 32mb 8mb 60" -
 """
+JOINED_OPTION: Final = re.compile(r"--([\w.-]+)=(.*)", re.DOTALL)
 NO_MEMORY_TEST: Final = f"{PROGRAM} has no memory test. Use memtest86 to test the whole machine.\n"
 NO_SENTINEL: Final = (
     "To start a sentinel, run 'shardis-sentinel FILE', or 'python -m sentinel FILE' in a source "
@@ -92,7 +95,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
             from_input, options = option_lines(words)
         if from_input:
             text += source_text(sys.stdin.buffer.read())
-        config.load(f"{text}\n{options}")
+        config.load(text, options)
     except FileUnreadable as error:
         # Format it as a log line by hand: logging cannot be set up without the configuration.
         record = logging.LogRecord("shardis", logging.WARNING, "", 0, str(error), None, None)
@@ -102,7 +105,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
     names = (line.partition(" ")[0].lower() for line in options.split("\n"))
     config.options = {directive.name for directive in map(lookup, names) if directive}
     if conflict := availability_conflict(config.values):
-        raise Finished(1, f"{fatal_message(conflict)}\n", error=True)
+        raise Finished(1, f"{fatal_message(conflict, in_options=not text)}\n", error=True)
     resolve_sizing(config)
     if checks_only:
         good, text = report(config.values)
@@ -123,6 +126,8 @@ def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
     for index, word in enumerate(words):
         if word == "-" and ((first and index == 0) or index == last):
             from_input = True
+        elif complete and (joined := JOINED_OPTION.fullmatch(word)):
+            lines += ("\n" if lines else "") + f"{joined[1]} {quote_word(joined[2])} "
         elif complete and word.startswith("--"):
             lines += ("\n" if lines else "") + word[2:] + " "
             # One argument may hold an option and its values: "--port 7000".

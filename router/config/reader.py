@@ -22,6 +22,7 @@ INCLUDED_BYTES_MAX: Final = 64 << 20
 ERRORS_MAX: Final = 50
 SUGGESTED_LENGTH_MAX: Final = 100
 SIMILARITY_MIN: Final = 0.7
+FILE_PLACE: Final = "Reading the configuration file, at line"
 
 
 class ConfigError(Exception):
@@ -79,18 +80,23 @@ def read_lines(
     apply: Callable[[list[str]], None],
     finish: Callable[[], None],
     files: list[str] | None = None,
+    options: str = "",
 ) -> None:
     """Call `apply` with the words of each line of a config text, expanding includes in place.
 
     `finish` is called at the end of the text and of each included file, unless there was an error.
-    The paths of included files are appended to `files`.
+    The paths of included files are appended to `files`. `options` has further lines, which were
+    given on the command line.
 
     Either callback may raise ValueRefused. Reading then continues, and the errors are raised
     together as one ConfigError.
     """
     errors: list[str] = []
+    file_lines = text.count("\n") + 1
+    in_options = bool(options) and not text  # where the first error is
 
     def read(text: str, origin: str, depth: int) -> None:
+        nonlocal in_options
         for number, raw in enumerate(text.split("\n"), 1):
             line = raw.strip(" \t\r\n")
             if not line or line.startswith("#"):
@@ -100,8 +106,10 @@ def read_lines(
             except ValueRefused as error:
                 if len(errors) == ERRORS_MAX:
                     raise ConfigError("Further errors are not shown.") from None
-                place = f"Reading the configuration file, at line {number}\n>>> '{line}'\n"
-                errors.append(f"{place}{error}{origin}")
+                is_option = depth == 0 and number > file_lines
+                in_options = in_options if errors else is_option
+                place = option_place(line) if is_option else f"{FILE_PLACE} {number}"
+                errors.append(f"{place}\n>>> '{line}'\n{error}{origin}")
         try:
             if not errors:
                 finish()
@@ -123,14 +131,14 @@ def read_lines(
             read(read_text(words[1], files), f"\nThis line is in '{words[1]}'.", depth + 1)
 
     try:
-        read(text, "", 0)
+        read(f"{text}\n{options}", "", 0)
     except ConfigError as error:
         if not errors:
             raise
         errors.append(str(error))
     if errors:
-        # The message starts exactly like Redis's, which reports only the first bad line.
-        raise ConfigError(fatal_message("\n\n".join(dict.fromkeys(errors))))
+        # For a file, the message starts like Redis's, which reports only the first bad line.
+        raise ConfigError(fatal_message("\n\n".join(dict.fromkeys(errors)), in_options))
 
 
 def suggestion(name: str, known: Collection[str]) -> str:
@@ -141,5 +149,13 @@ def suggestion(name: str, known: Collection[str]) -> str:
     return f"\nDid you mean '{close[0]}'?" if close else ""
 
 
-def fatal_message(text: str) -> str:
+def option_place(line: str) -> str:
+    """Name the option that became `line`. An argument that follows no option is in quotes."""
+    name = line.partition(" ")[0]
+    return "In an argument without an --option" if name[0] == '"' else f"In the option --{name}"
+
+
+def fatal_message(text: str, in_options: bool = False) -> str:
+    if in_options:
+        return f"Invalid command line; see --help.\n{text}"
     return f"\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n{text}"

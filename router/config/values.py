@@ -94,12 +94,12 @@ class Config:
 
     # Startup
 
-    def load(self, text: str) -> None:
-        """Load the text of a configuration file. Raises ConfigError.
+    def load(self, text: str, options: str = "") -> None:
+        """Load a config file's text, then the command line's `options`. Raises ConfigError.
 
         `dir` takes effect immediately, so later relative paths are resolved against it.
         """
-        read_lines(text, self._load_words, self._check_all, self.files)
+        read_lines(text, self._load_words, self._check_all, self.files, options)
         self.loaded = self.snapshot()
 
     def _load_words(self, words: list[str]) -> None:

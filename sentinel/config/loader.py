@@ -41,7 +41,7 @@ def load(state: State, path: str, overrides: str = "") -> Config:
     returned as a Config. `overrides` holds extra config lines. Raises ConfigError, OSError.
     """
     path, directory = os.path.realpath(path), os.getcwd()
-    text = f"{read_text(path)}\n{overrides}"
+    text = read_text(path)
     # The config reader ignores the rest of a line after a NUL, which here could lose a saved vote.
     before, nul, _ = Path(path).read_bytes().partition(b"\0")
     if nul:
@@ -50,13 +50,13 @@ def load(state: State, path: str, overrides: str = "") -> Config:
     config = SentinelConfig(path)
     try:
         try:
-            config.load(text)
+            config.load(text, overrides)
         finally:  # report bad `sentinel` lines along with other bad directives
             restore(state, config.statements)
     except StatementError as failure:
         # `sentinel` lines are applied out of order. Parse again to get the errors' line numbers.
         os.chdir(directory)
-        SentinelConfig(path, failure).load(text)
+        SentinelConfig(path, failure).load(text, overrides)
         raise ConfigError(str(failure)) from None
     settings = state.settings
     settings.port = (config["tls-replication"] and config["tls-port"]) or config["port"]

@@ -272,7 +272,8 @@ def _without_version(text: str) -> list[str]:
     """Return the lines of `text` that report the first config error, without the version."""
     # Redis stops at the first bad line, so drop the hints and further errors that shardis prints.
     text = re.split(
-        r"\n(?:Did you mean |This line is in |\nReading the config|\nFatal error)", text
+        r"\n(?:Did you mean |This line is in |\nReading the config|\nIn the option |\nFatal error)",
+        text,
     )[0]
     return [
         "FATAL" if line.startswith("*** FATAL CONFIG FILE ERROR (Redis ") else line
@@ -398,7 +399,14 @@ def test_options_become_the_same_lines(
         for text in ("", "hz 10", "hz 10\n"):
             ours = loaded(text, capsys, *words)
             theirs = run([oracle.binary, "test.conf", *words], tmp_path)
-            assert ours == theirs, (options, text)
+            assert ours[2][0].startswith("Invalid command line"), (options, text)
+            assert without_place(ours) == without_place(theirs), (options, text)
+
+
+def without_place(outcome: tuple[int, list[str], list[str]]) -> tuple[int, list[str], list[str]]:
+    """Drop what precedes the quoted line, since Redis reports an option as a line of the file."""
+    code, fatal, lines = outcome
+    return code, fatal, lines[[line[:3] for line in lines].index(">>>") :]
 
 
 def ours(*words: str) -> list[str]:
@@ -422,7 +430,9 @@ def test_the_program_itself_ends_as_redis_server(
     code, fatal, error = run(ours(*words), tmp_path, text)
     theirs = run([oracle.binary, *words], tmp_path, text)
     assert (code, fatal) == theirs[:2]
-    if "--test-memory" not in words:
+    if "--port" in words:
+        assert without_place((code, fatal, error)) == without_place(theirs)
+    elif "--test-memory" not in words:
         assert error == theirs[2]
 
 

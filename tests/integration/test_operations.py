@@ -141,7 +141,7 @@ def test_a_place_that_cannot_be_used_stops_the_start(options: list[str], reason:
             check=False,
         )
         assert done.returncode == 1
-        assert done.stderr.startswith("\n*** FATAL CONFIG FILE ERROR (Redis 7.4")
+        assert done.stderr.startswith("Invalid command line")
         assert done.stderr.endswith(reason + "\n")
 
 

@@ -520,7 +520,7 @@ def test_a_wrong_value_of_our_own_directives_is_a_line_at_the_start(name: str, v
     except Finished as finished:
         said = finished.text
     if said:
-        assert "FATAL CONFIG FILE ERROR" in said
+        assert said.startswith("Invalid command line")
         return
     if name.endswith("cpulist") and config[name]:
         assert parse_cpulist(config[name]) & os.sched_getaffinity(0)
