@@ -136,7 +136,7 @@ FAILURES = {
     "command-line hinting - no server": "The test needs `redis-cli` 7.4, and uses no server.",
     "async function flush rebuilds.*lazyfreed_objects|blocking FLUSHALL ASYNC.*lazyfreed_objects": (
         "The test expects `FLUSHALL SYNC` or `FUNCTION FLUSH ASYNC` to count in "
-        "`lazyfreed_objects`. shardis frees that memory in the foreground."
+        "`lazyfreed_objects`. shardis counts the former only above 2 MB, and never the latter."
     ),
     "pubsub overhead and rehashing dict count|Redis can resize empty dict": HASH_TABLE,
     "arguments for 'dict-resizing'": HASH_TABLE,
