@@ -39,7 +39,7 @@ PLACES = {
 }
 PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
-    "First steps": ("getting-started", "comparison", "differences", "migrating"),
+    "First steps": ("getting-started", "examples", "comparison", "differences", "migrating"),
     "Usage": (
         *("transactions", "key-groups", "scripts"),
         *("newer-commands", "search", "modules"),

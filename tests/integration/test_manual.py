@@ -3,8 +3,10 @@
 Each page's `console` blocks run in order, with their ports replaced by free ones. In a block:
 
 - A line that starts with `$` is a command, which must succeed.
-- The lines below it, if any, are its expected output.
+- The lines below it, if any, are its expected output, in which `...` stands for any text.
 - A command that ends with `&` starts a server. A later command on the page must stop it.
+
+A `python` block that starts with `# NAME.py` is saved under that name first.
 """
 
 from __future__ import annotations
@@ -23,13 +25,14 @@ import redis
 
 from tests.support import tracebacks
 from tests.support.patience import LIMIT_SECONDS, SCALE, until
-from tests.support.servers import ROOT, free_port
+from tests.support.servers import ROOT, free_port, free_ports
 
 PAGES = sorted(
     page.name for page in (ROOT / "docs").glob("*.md") if "```console" in page.read_text()
 )
 PROGRAMS = {
     "shardis-server": f"{sys.executable} -m shardis --shards 2",  # unless the page gives a count
+    "python": sys.executable,
     "shardctl": f"{sys.executable} -m shardctl",
     "redis-cli": f"{shutil.which('redis-cli')} --no-raw",  # format output as on a terminal
 }
@@ -41,11 +44,28 @@ def blocks(page, language):
     return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
 
-def steps(page):
+def with_ports(text, ports):
+    return re.sub(r"\b\d{4}\b", lambda found: str(ports.get(found[0], found[0])), text)
+
+
+def python_files(page, ports):
+    """Return {file name: text} for the programs that a page tells its reader to save."""
+    return {
+        name[1]: with_ports(block, ports)
+        for block in blocks(page, "python")
+        if (name := re.match(r"# (\w+\.py)\n", block))
+    }
+
+
+def is_as_shown(output, shown):
+    pattern = ".*".join(map(re.escape, shown.replace("\n...\n", "\n...").split("...")))
+    unpadded = re.sub(r" +\n", "\n", output)  # tables pad their last column
+    return output == shown or re.fullmatch(pattern, unpadded, re.DOTALL)
+
+
+def steps(page, ports):
     """Yield (command, expected output) for each console example in the file docs/`page`."""
-    text = "".join(blocks(page, "console")).replace("\\\n", "")
-    for port in ("7000", "8379"):
-        text = re.sub(rf"\b{port}\b", str(free_port()), text)
+    text = with_ports("".join(blocks(page, "console")).replace("\\\n", ""), ports)
     for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
         command, _, output = step.partition("\n")
         yield command, output
@@ -68,17 +88,20 @@ def shell(tmp_path):
 
 
 def test_the_tutorials_are_among_the_pages():
-    assert {"getting-started.md", "security.md"} <= set(PAGES)
+    assert {"getting-started.md", "examples.md", "security.md"} <= set(PAGES)
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_the_commands_work_as_shown(page, shell, tmp_path):
-    for tool in ("redis-cli", "openssl"):
+    for tool in ("redis-cli", "openssl", "curl"):
         if not shutil.which(tool):
             pytest.skip(f"{tool} is not installed")
     log = tmp_path / "server.log"
+    ports = {"7000": free_ports(5), "8379": free_port()}  # shard ports follow the main port
+    for name, text in python_files(page, ports).items():
+        (shell["cwd"] / name).write_text(text)
     with contextlib.ExitStack() as stack:
-        for command, output in steps(page):
+        for command, output in steps(page, ports):
             if command.endswith("&"):
                 file = stack.enter_context(log.open("w"))
                 tracebacks.watch(log)
@@ -87,11 +110,18 @@ def test_the_commands_work_as_shown(page, shell, tmp_path):
                 stack.enter_context(server)
                 stack.callback(server.kill)
                 until(lambda: "Ready to accept" in log.read_text(), what=log.read_text)
+                if "--dashboard-port" in command:
+                    until(lambda: "Dashboard available" in log.read_text(), what=log.read_text)
                 continue
             words = ["sh", "-c", command]
             done = subprocess.run(words, capture_output=True, timeout=SECONDS_MAX, **shell)
             assert done.returncode == 0, done
-            assert done.stdout == output if output else "(error)" not in done.stdout, done
+            if output:
+                assert is_as_shown(done.stdout, output), done
+            else:
+                assert "(error)" not in done.stdout, done
+            if command.endswith(f"{ports['7000']} SHUTDOWN"):  # the next server may need the port
+                assert server.wait(SECONDS_MAX) == 0, log.read_text()
         assert server.wait(SECONDS_MAX) == 0, log.read_text()
 
 
