@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import pytest
@@ -47,7 +48,6 @@ WAYS = [
     "EVAL hosted 0 !",
     "FCALL f 1 k !",
 ]
-CHANNELS = "abcd"
 
 
 @pytest.fixture(scope="module", params=["plain", "durable"])
@@ -62,14 +62,15 @@ def servers(request):
             yield [server, replica]
 
 
-def check_order(servers, ways, verbs):
-    random, sent = Random(0), []
+def check_order(servers, ways, verbs, seed=0):
+    random, sent = Random(seed), []
+    channels = [f"{name}{seed}" for name in "abcd"]
 
     def expand(word, way):
         if word == "!":
             sent.append(way)
-            return [random.choice(verbs), random.choice(CHANNELS), len(sent) - 1]
-        return [f"key{random.randrange(100)}" if word == "k" else WORDS.get(word, word)]
+            return [random.choice(verbs), random.choice(channels), len(sent) - 1]
+        return [f"key{random.randrange(16)}" if word == "k" else WORDS.get(word, word)]
 
     commands = [
         [part for word in command.split() for part in expand(word, way)]
@@ -81,7 +82,7 @@ def check_order(servers, ways, verbs):
             stack.enter_context(server.client(60)) for server in (servers[0], *servers)
         )
         for subscriber in subscribers:
-            subscriber.pipeline(itertools.product(("SUBSCRIBE", "SSUBSCRIBE"), CHANNELS))
+            subscriber.pipeline(itertools.product(("SUBSCRIBE", "SSUBSCRIBE"), channels))
         publisher.call("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         assert not [reply for reply in publisher.pipeline(commands) if b"-" in reply[:1]]
         for subscriber in subscribers:
@@ -100,3 +101,13 @@ def test_one_way_of_publishing_keeps_the_order(servers, verbs):
 def test_every_pair_of_ways_keeps_the_order(servers, verbs):
     for first in WAYS:
         check_order(servers, [way for second in WAYS for way in (first, second)], verbs.split())
+
+
+def test_publishers_that_contend_for_keys_each_keep_their_order(servers):
+    def publish(seed):
+        ways = Random(seed).choices([way for way in WAYS if "WATCH" not in way], k=150)
+        ways = [way for way in ways for _ in range(seed % 3 + 1)]  # repeated requests form batches
+        check_order(servers, ways, ["PUBLISH", "SPUBLISH"], seed)
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(publish, range(6)))

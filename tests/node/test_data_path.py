@@ -287,6 +287,19 @@ def test_messages_reach_every_node_once(ours: Side) -> None:
             assert subscriber.call("PING") == encode("pong", "")
 
 
+def test_a_clients_messages_reach_other_nodes_in_order(ours: Side) -> None:
+    keys = [key for key in map(str, range(200)) if slot(key.encode()) < 8192]
+    script = "; ".join(
+        f"MULTI; SET {key} v; PUBLISH news {key}; EXEC; SPUBLISH f {key}" for key in keys
+    )
+    with ours.replica.client(PATIENCE_SECONDS) as subscriber:
+        subscriber.pipeline([("SUBSCRIBE", "news"), ("SSUBSCRIBE", "f")])
+        ours.run(script)
+        for key in keys:
+            assert subscriber.read_reply() == encode("message", "news", key)
+            assert subscriber.read_reply() == encode("smessage", "f", key)
+
+
 def test_status_lists_the_nodes_and_all_shards_have_keys(ours: Side) -> None:
     ours.run(";".join(f"SET key:{number} x" for number in range(200)))
     status = as_json(ours.node, "status", "--sample", 0)
