@@ -29,11 +29,17 @@ class Plan:
     before: list[float]
     after: list[float]
     wanted: list[float]
+    heaviest: tuple[int, float] = 0, 0.0  # the slot with the highest load, and that load
 
     def skew(self, loads: Sequence[float]) -> float:
         """Return the highest ratio of a shard's load in `loads` to its target load (1 is ideal)."""
         shares = [load / wanted for load, wanted in zip(loads, self.wanted, strict=True) if wanted]
         return max(shares, default=1.0)
+
+    def is_futile(self, tolerance: float) -> bool:
+        """Whether the moves neither balance the shards nor gain much, both within `tolerance`."""
+        before, after = self.skew(self.before), self.skew(self.after)
+        return after > 1 + tolerance and after >= before * (1 - tolerance)
 
 
 def make_plan(
@@ -102,7 +108,7 @@ def make_plan(
         now[source] -= load
         now[target] += load
     moves = [(sorted(slots), source, target) for (source, target), slots in found.items()]
-    return Plan(moves, before, now, wanted)
+    return Plan(moves, before, now, wanted, max(enumerate(loads), key=lambda one: one[1]))
 
 
 def mixed_loads(keys: Sequence[int]) -> list[float]:

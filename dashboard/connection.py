@@ -16,6 +16,9 @@ from protocol.settings.words import bytes_of
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 
+MEASURING: Final = ([b"SHARDIS", b"MOVE"], [b"SHARDIS", b"SLOT-MEMORY"])
+MEASURING_SECONDS: Final = 300.0
+"""The timeout for the commands that visit every key."""
 TIMEOUT_SECONDS: Final = 10.0
 """The timeout for connecting and for replies. Must exceed INFO's wait for a busy process."""
 REPLY_BYTES_MAX: Final = 64 << 20
@@ -159,8 +162,9 @@ class Connection:
             requests = [[_bytes(word) for word in words] for words in commands]
             polls = [name for args in requests if (name := poll_name(args))]
             self._polls.sent.update(polls)
+            is_slow = any(args[:2] in MEASURING for args in requests)
             try:
-                async with asyncio.timeout(TIMEOUT_SECONDS):
+                async with asyncio.timeout(MEASURING_SECONDS if is_slow else TIMEOUT_SECONDS):
                     self._writer.write(b"".join(map(encode, requests)))
                     await self._writer.drain()
                     return await self._replies(len(commands))

@@ -14,6 +14,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from dashboard.connection import Refusal
 from dashboard.requests import body_of
 from dashboard.sessions import Session
 
@@ -39,7 +40,13 @@ class Line:
         reply = asyncio.run_coroutine_threadsafe(asked, self._loop).result()
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else reply
 
-    call_patiently = call
+    def call_patiently(self, *words: str) -> Any:
+        try:
+            return self.call(*words)
+        except Refusal as refusal:
+            if words[-1] == "DRYRUN" and str(refusal).startswith("NOPERM"):
+                return "{}"  # a user who may not move slots can still see the plan
+            raise
 
 
 async def moves(request: Request, session: Session) -> Response:
@@ -60,11 +67,11 @@ async def plan(request: Request, session: Session) -> Response:
 
 def _planned(client: Client, by: str) -> dict[str, Any]:
     from shardctl.sharding.move import UNFINISHED, jobs  # deferred: these import click
-    from shardctl.sharding.rebalance import named, take_plan
+    from shardctl.sharding.rebalance import named, summary, take_plan
 
     if any(job["state"] in UNFINISHED for job in jobs(client)):
         raise HTTPException(409, "Slots are still moving. Wait for those moves, or cancel them.")
-    found = take_plan(client, by)
+    found, verdict = take_plan(client, by)
     return {
         "moves": [
             {"slots": named(slots), "count": len(slots), "from": source, "to": to}
@@ -73,21 +80,22 @@ def _planned(client: Client, by: str) -> dict[str, Any]:
         "before": found.before,
         "after": found.after if found.moves else found.before,
         "skew": round(found.skew(found.before), 2),
+        "summary": summary(found, verdict, by),
+        **verdict,
     }
 
 
 async def move(request: Request, session: Session) -> Response:
     """Start the slot migrations listed in the request body, and return their IDs."""
-    from shardctl.sharding.rebalance import as_range  # deferred: it imports click
+    from shardctl.sharding.move import plan_words  # deferred: these import click
+    from shardctl.sharding.rebalance import as_range
 
     wanted = (await body_of(request)).get("moves")
     if not isinstance(wanted, list) or not all(isinstance(one, dict) for one in wanted):
         raise HTTPException(400, "Expected a list of moves.")
-    numbers = [
-        await session.call("SHARDIS", "MOVE", str(one.get("to")), as_range(str(one.get("slots"))))
-        for one in wanted
-    ]
-    return JSONResponse({"ids": numbers})
+    words = plan_words([(as_range(str(one.get("slots"))), one.get("to")) for one in wanted])
+    ids = await session.call("SHARDIS", "MOVE", *words) if words else []
+    return JSONResponse({"ids": ids if isinstance(ids, list) else [ids]})
 
 
 async def cancel(request: Request, session: Session) -> Response:

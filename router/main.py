@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from actors.system.container import STATED
 from actors.system.descriptors import (
     TooFewDescriptors,
     clients_at_start,
@@ -127,6 +128,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     except OSError as error:
         print(f"Can't open the log file: {error.strerror}", file=sys.stderr)
         return 1
+    STATED.size = config["memory-limit"]
     is_successor = VARIABLE in os.environ
     place = AofLocation(config, is_successor=is_successor)
     try:

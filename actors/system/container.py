@@ -1,14 +1,16 @@
 """Finds the CPUs and memory available to this process, given its affinity and cgroup limits.
 
 A container sees all of its host's CPUs and memory. Its real limits are in cgroup files, which
-differ between cgroup v1 and v2. An unreadable file counts as no limit.
+differ between cgroup v1 and v2. An unreadable file counts as no limit. The operator can state
+one that is invisible here, with `memory-limit`.
 """
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +24,17 @@ UNLIMITED_BYTES: Final = 1 << 60
 RESERVE_BYTES_MIN: Final = 8 << 20
 RESERVE_SHARE: Final = 0.02
 """This share of the container's or machine's memory is left to the clients."""
+
+
+@dataclass(slots=True)
+class StatedLimit:
+    """The `memory-limit` directive. It is set before the router forks, so children inherit it."""
+
+    size: int = 0
+    usage: Callable[[], int] = int  # the whole server's resident memory; only the router knows it
+
+
+STATED: Final = StatedLimit()
 
 
 def cpu_quota(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float:
@@ -40,9 +53,10 @@ def processors(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
 
 
 def memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
-    """Return the smaller of the machine's memory and the cgroup's limit."""
+    """Return the least of the machine's memory, the cgroups' limits and `memory-limit`."""
     installed = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([installed, *_memory_limits(root, membership)])
+    limits = (limit for limit, _ in _memory_limits(root, membership))
+    return min(installed, STATED.size or installed, *limits)
 
 
 def free_memory_bytes(
@@ -54,19 +68,9 @@ def free_memory_bytes(
     """
     available = _figures(meminfo).get("MemAvailable:")
     free = UNLIMITED_BYTES if available is None else available << 10
-    for controller, limit_name, usage_name, prefix in (
-        ("", "memory.max", "memory.current", ""),
-        ("memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
-    ):
-        for folder in _folders(root, membership, controller):
-            limit = _read(folder / limit_name)
-            if not (limit.isdigit() and 0 < int(limit) < UNLIMITED_BYTES):
-                continue
-            usage, stats = _read(folder / usage_name), _figures(folder / "memory.stat")
-            cache = sum(stats.get(prefix + name, 0) for name in RECLAIMABLE)
-            if usage.isdigit():
-                free = min(free, int(limit) - int(usage) + cache)
-    return free
+    if STATED.size:
+        free = min(free, STATED.size - STATED.usage())
+    return min([free, *(limit - used for limit, used in _memory_limits(root, membership))])
 
 
 def reserved_memory() -> int:
@@ -111,12 +115,20 @@ def _cpu_quotas(root: Path, membership: Path) -> Iterator[float]:
             yield int(quota) / int(period)
 
 
-def _memory_limits(root: Path, membership: Path) -> Iterator[int]:
-    for controller, name in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):
+def _memory_limits(root: Path, membership: Path) -> Iterator[tuple[int, int]]:
+    """Yield each limited cgroup's limit, and its usage without the page cache."""
+    for controller, limit_names, usage_name, prefix in (
+        ("", ("memory.max", "memory.high"), "memory.current", ""),
+        ("memory", ("memory.limit_in_bytes",), "memory.usage_in_bytes", "total_"),
+    ):
         for folder in _folders(root, membership, controller):
-            limit = _read(folder / name)
-            if limit.isdigit() and 0 < int(limit) < UNLIMITED_BYTES:
-                yield int(limit)
+            stats = _figures(folder / "memory.stat")
+            limits = [int(text) for name in limit_names if (text := _read(folder / name)).isdigit()]
+            limits.append(stats.get("hierarchical_memory_limit", 0))  # of an unmounted ancestor
+            if (limit := min(filter(None, limits), default=UNLIMITED_BYTES)) < UNLIMITED_BYTES:
+                usage = _read(folder / usage_name)
+                cache = sum(stats.get(prefix + name, 0) for name in RECLAIMABLE)
+                yield limit, int(usage) - cache if usage.isdigit() else 0
 
 
 def _folders(root: Path, membership: Path, controller: str) -> Iterator[Path]:

@@ -72,15 +72,14 @@ function rebalance() {
     } catch (error) {
       return place.replaceChildren(element("p", { class: "problem" }, error.message));
     }
-    if (!plan.moves.length) {
-      return place.replaceChildren(element("p", {}, `Already balanced: the largest share is ${plan.skew.toFixed(2)}× the average.`));
-    }
+    const summary = element("p", plan.refusal ? { class: "problem" } : {}, plan.summary);
+    if (!plan.moves.length) return place.replaceChildren(summary);
     const slots = (name, shard) => plan.moves.reduce((total, move) => total + (move[name] === shard ? move.count : 0), 0);
     const table = element("table");
     fill(table, PLAN, plan.before.map((before, shard) => (
       { shard, before, after: plan.after[shard], gives: slots("from", shard), gets: slots("to", shard) })));
-    place.replaceChildren(table);
-    allow(true);
+    place.replaceChildren(table, summary);
+    allow(!plan.refusal);
   };
   const choice = field("Balance by", "keys", {
     options: Object.entries(BY).map(([value, text]) => ({ value, text })),

@@ -14,7 +14,12 @@ from typing import Any, Final
 
 from actors.system.container import memory_bytes, throttled_share
 from actors.system.descriptors import needed_descriptors
-from actors.system.memory_advice import DATA_SHARE_MAX, advised_maxmemory, maxmemory_advice
+from actors.system.footprint import (
+    DATA_SHARE_MAX,
+    advised_maxmemory,
+    maxmemory_advice,
+    replication_bytes,
+)
 
 GOOD_CLOCKS: Final = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page")
 NEVER_OVERCOMMIT: Final = "2"
@@ -162,8 +167,10 @@ def swap(machine: Machine, _: Settings) -> str | None:
 
 def memory(machine: Machine, settings: Settings) -> str | None:
     available = memory_bytes(*machine.group)
+    available = min(available, settings.get("memory-limit") or available)
     installed = (machine.number("proc/meminfo", "MemTotal") or 0) * 1024
-    wanted, counts = settings["maxmemory"], (settings["io-workers"], settings["shards"])
+    wanted = settings["maxmemory"]
+    counts = settings["io-workers"], settings["shards"], replication_bytes(settings)
     advice = maxmemory_advice(available, *counts)
     if wanted > advised_maxmemory(available, *counts):
         return (

@@ -135,6 +135,7 @@ OWN: Final = (
     Directive("auto-rebalance-delay", Integer(0, 86400), "60"),
     Directive("auto-unite", Bool(), "yes"),
     Directive("transit-memory-budget", Integer(0, LONG_MAX, memory=True), "0"),
+    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0", IMMUTABLE),
     Directive("key-group", GroupRules(), "", IMMUTABLE),
     Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),

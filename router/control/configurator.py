@@ -100,6 +100,7 @@ class Configurator:
         With `keeps_users`, setting requirepass does not change the default user's password. Raises
         SetError.
         """
+        await self._admit(pairs, local, in_exec)
         # Changes run one at a time, so that all processes see them in the same order.
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):
@@ -169,6 +170,8 @@ class Configurator:
 
         `in_exec` means that the request comes from inside an EXEC.
         """
+        if 0 <= number < self.resizer.wanted > 1:
+            await self._admit([(b"shards", b"%d" % (self.resizer.wanted - 1))], False, in_exec)
         async with self.scheduler.run(Operation.CONFIGURE):
             count = self.resizer.choose(number)
             try:
@@ -177,6 +180,16 @@ class Configurator:
             except SetError:
                 self.resizer.forget_choice()
                 raise
+
+    async def _admit(self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool) -> None:
+        """Raise SetError if a new shard count does not fit. Takes no lock, as it is O(keys)."""
+        if any(name.lower() == b"shards" for name, _ in pairs):
+            count = self._check(pairs, local, in_exec).get("shards", AUTO)
+            try:
+                if count not in (AUTO, self.config["shards"]):
+                    await self.resizer.admit(count)
+            except ResizeError as error:
+                raise set_failed("shards", str(error)) from None
 
     def _check(
         self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool

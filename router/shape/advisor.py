@@ -15,7 +15,7 @@ from router.shape import policy
 from router.shape.load import Load, Machine, average
 from router.shape.policy import Advice
 from router.shape.traffic import Request, Sample
-from router.shape.trial import History, is_worse
+from router.shape.trial import History, is_same_load, is_worse
 
 SPLIT_TICKS: Final = 10
 MERGE_TICKS: Final = 5
@@ -47,7 +47,7 @@ class Advisor:
         self._rest_ticks = 0
 
     def wants_sample(self, load: Load, now: float) -> bool:
-        if load.shards > 1 or self._rest_ticks or self.history.wait_seconds(now):
+        if load.shards > 1 or self._rest_ticks or self.history.wait_seconds(now, load):
             return False
         return policy.usable_shards(self.machine, load) > 1
 
@@ -115,17 +115,20 @@ class Advisor:
             agrees = self._advice_for(self._basis).shards < shards
             return advice if is_steady and agrees else stay
         if advice.shards > shards:
-            if history.wait_seconds(now):
+            if history.wait_seconds(now, load):
                 return self._held(shards, now)
             is_steady = sum(count > shards for count in counts[-SPLIT_TICKS:]) == SPLIT_TICKS
             return advice if is_steady else stay
         return advice
 
     def _judge(self, before: Load, after: Load) -> Advice | None:
-        """End the trial of a split. Return the advice to undo it, or None if it has passed."""
-        if is_worse(before, after):
+        """End the trial of a split. Return the advice to undo it, or None to keep it."""
+        if not is_worse(before, after):
+            self.history = replace(self.history, after=after)
+        elif is_same_load(before, after):
             return _undo(before, after)
-        self.history = replace(self.history, after=after)
+        else:  # no verdict, so the policy decides from now on
+            self.history = replace(self.history, before=None)
         return None
 
     def _advice_for(self, load: Load) -> Advice:
@@ -142,7 +145,8 @@ class Advisor:
 
     def _held(self, shards: int, now: float) -> Advice:
         minutes = math.ceil(self.history.wait_seconds(now) / 60)
-        return Advice(shards, "", f"After that merge it will not split for {minutes} min")
+        unless = ", unless the load changes" if self.history.failed else ""
+        return Advice(shards, "", f"After that merge it will not split for {minutes} min{unless}")
 
 
 def _undo(before: Load, after: Load) -> Advice:

@@ -30,6 +30,11 @@ class Load:
     """The rate of those requests."""
     spanning: float = 0.0
     """The rate of all commands that use several shards, including MGET and the like."""
+    reads: float = 0.0
+    """The rate of reads from the clients' sockets."""
+    input_bytes: float = 0.0
+    output_bytes: float = 0.0
+    clients: float = 0.0
 
     @property
     def cpu_time(self) -> float:

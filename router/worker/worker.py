@@ -534,6 +534,8 @@ class Worker(Host):
             coordination_ns / 1e9 + batching["batch_us"] / 1e6,
             batching["dependent"] + self.linked_appends.count + self.pipeline_waits,
             self.coordinator.commands + fan_outs,
+            self.reactor.reads,
+            *self.traffic(),
         )
 
     def traffic(self) -> tuple[int, int]:

@@ -34,6 +34,7 @@ ALWAYS = {
         "shape_on_demand": "How many shards a slot move may name; missing ones are started.",
         "shape_stuck": "1 if a merge has recently failed or had to wait.",
         "shape_failure": "Why a resize was abandoned. Empty once another has finished.",
+        "shape_hold_seconds": "How long the last merge or failed trial still delays a split.",
         "shape_ticks": "How often the policy has run.",
         "shardN": (
             "One shard. `epoch` changes at each restart, `connections` are those on its shard "
@@ -149,7 +150,9 @@ SOMETIMES = {
         "queue_wait_usec": "The longest sampled round trip to a shard in the last 10 seconds.",
         "latency_histogram_usec_NAME": "A command's histogram, as in `Shardlatency`.",
     },
-    "slotstats": {"slot_N": "A slot's `keys`, and its estimated `memory` and `ops_per_sec`."},
+    "slotstats": {
+        "slot_N": "A slot's `keys`, and its estimated `memory`, `ops_per_sec` and `ops` so far."
+    },
     "topkeys": {"largest_keyN": "The largest keys.", "busiest_keyN": "The busiest keys."},
 }
 """Descriptions of the fields that appear only with some config, state or traffic, by section."""

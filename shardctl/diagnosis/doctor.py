@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from actors.system.memory_advice import advised_maxmemory, maxmemory_advice
+from actors.system.footprint import advised_maxmemory, maxmemory_advice, replication_bytes
 from shardctl.common import render
 from shardctl.common.client import Client, ServerError, Target, config_of
 from shardctl.common.key_slots import SLOTS
@@ -377,7 +377,7 @@ def memory(facts: Facts) -> Iterator[Finding]:
             "Raise maxmemory or use an allkeys-* policy. The volatile-* policies only evict keys "
             "with a TTL.",
         )
-    counts = len(facts.status.workers), len(facts.status.shards)
+    counts = len(facts.status.workers), len(facts.status.shards), replication_bytes(facts.settings)
     if there and not limit and used > advised_maxmemory(there, *counts) / 2:
         yield risk(
             f"The dataset uses {human(used)} of {human(there)} available, and maxmemory is not "
@@ -478,6 +478,11 @@ def shape(facts: Facts) -> Iterator[Finding]:
             "cause, or keep the current count with 'shardctl config set shards "
             f"{len(facts.status.shards)}'.",
         )
+    if seconds := facts.count("shape_hold_seconds"):
+        yield risk(
+            f"After a merge, 'shards auto' holds back a split for {seconds // 60 + 1} min.",
+            "'shardctl status' says why. To end the wait, run 'shardctl config set shards auto'.",
+        )
     if facts.count("shape_stuck"):
         yield risk(
             "The shards cost more than they gain, but 'shards auto' could not merge them.",
@@ -544,7 +549,10 @@ def machine(facts: Facts) -> Iterator[Finding]:
     from router.common.system import Machine, warnings
     from router.config import BY_NAME
 
-    settings: dict[str, Any] = {}
+    settings: dict[str, Any] = {
+        **facts.settings,
+        "memory-limit": facts.count("total_system_memory"),
+    }
     for name in ("maxclients", "maxmemory", "tcp-backlog", "shards", "io-workers", "port"):
         settings[name] = int(facts.settings[name])
     for name in ("tls-port", "bind", "cluster-enabled", "ignore-warnings"):

@@ -143,6 +143,22 @@ def is_auto(client: Client) -> bool:
     return False
 
 
+def plan_words(wanted: Sequence[tuple[str, int]]) -> list[str]:
+    """Return the arguments of one SHARDIS MOVE for all the (slots, shard) pairs in `wanted`."""
+    return [word for slots, shard in wanted for word in ("AND", str(shard), slots)][1:]
+
+
+def start(client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str]) -> list[int]:
+    """Submit the moves as one plan, and return their IDs. The server may first measure its keys."""
+    try:
+        reply = call_admin(client, "MOVE", *plan_words(wanted), *options, patiently=True)
+    except ServerError as error:
+        if len(wanted) == 1 or not str(error).startswith("ERR syntax"):
+            raise
+        return [start(client, [move], options)[0] for move in wanted]  # a server before 0.6.0
+    return reply if isinstance(reply, list) else [reply]
+
+
 def run(
     client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str], *, quiet: bool
 ) -> list[Job]:
@@ -151,11 +167,8 @@ def run(
     `options` are extra arguments for SHARDIS MOVE. `quiet` hides the progress bars.
     """
     was_auto = is_auto(client)
-    numbers = [  # no timeout with `shards auto`: a move to a new shard may wait for a save
-        call_admin(client, "MOVE", str(shard), slots, *options, patiently=was_auto)
-        for slots, shard in wanted
-    ]
-    if was_auto:
+    numbers = start(client, wanted, options)
+    if was_auto and not is_auto(client):
         click.echo(AUTO_IS_OFF.format("slots were placed by hand"), err=True)
     return watch(client, lambda: (numbers, True), quiet=quiet)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
@@ -16,11 +16,12 @@ from cluster.balance import Plan, make_plan
 from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
+from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import is_node
-from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.options import EXIT_NO, print_json, refuse, server_command
 from shardctl.common.status import Status, parse_fields, parse_info, take_status
-from shardctl.sharding.move import await_queued, pace, pace_options, report, run
+from shardctl.sharding.move import await_queued, pace, pace_options, plan_words, report, run
 from shardctl.sharding.node_moves import Mover, Primaries, count_keys
 
 THRESHOLD_PERCENT: Final = 5.0
@@ -31,6 +32,10 @@ SAMPLED_SECONDS: Final = 3.0
 """How long the shards sample before their per-slot estimates are usable."""
 TOO_OLD: Final = "ERR this server cannot measure its slots' memory. Upgrade it, or balance by keys"
 SHARDIS_ONLY: Final = ("memory", "operations")
+NOISE_SIGMAS: Final = 3
+
+Verdict = dict[str, Any]
+"""The reply to SHARDIS MOVE DRYRUN. It is empty if the server was not asked, or would not say."""
 
 
 def named(slots: Sequence[int]) -> str:
@@ -86,21 +91,31 @@ def take_loads(client: Client, by: str) -> list[float]:
             if str(error).startswith("ERR unknown"):
                 raise ServerError(TOO_OLD) from None
             raise
-    client.call("INFO", "slotstats")  # makes the shards start sampling
+    before, began = _slot_stats(client), time.monotonic()  # this also starts the sampling
     time.sleep(SAMPLED_SECONDS)
+    after, seconds = _slot_stats(client), time.monotonic() - began
     loads = [0.0] * SLOTS
-    for name, value in parse_info(client.call("INFO", "slotstats")).items():
-        loads[int(name.removeprefix("slot_"))] += parse_fields(value)["ops_per_sec"]
+    for slot, fields in after.items():
+        if "ops" in fields:
+            loads[slot] = max(fields["ops"] - before.get(slot, {}).get("ops", 0), 0) / seconds
+        else:  # before 0.6.0 there is only this average, which lags behind a move
+            loads[slot] = fields["ops_per_sec"]
     return loads
+
+
+def _slot_stats(client: Client) -> dict[int, dict[str, Any]]:
+    lines = parse_info(client.call("INFO", "slotstats")).items()
+    return {int(name.removeprefix("slot_")): parse_fields(value) for name, value in lines}
 
 
 def take_plan(
     client: Client, by: str, weights: Sequence[str] = (), threshold: float = THRESHOLD_PERCENT
-) -> Plan:
+) -> tuple[Plan, Verdict]:
     """Measure each slot's load, and plan slot moves that balance the server's shards.
 
     `by` is the metric, such as "keys". `weights` are SHARD=WEIGHT strings, where weight 0 empties a
-    shard. An imbalance of up to `threshold` percent is tolerated.
+    shard. An imbalance of up to `threshold` percent is tolerated. Slots that cannot move are
+    left out of the plan.
     """
     from cluster.slot_map import owners_of  # deferred: it imports file I/O code
 
@@ -108,9 +123,66 @@ def take_plan(
     owners = owners_of([(one["first"], one["last"], one["shard"]) for one in status.slots])
     loads = take_loads(client, by)
     shares = parse_weights(weights, _planned_shards(status, weights))
-    plan = make_plan(owners, loads, shares, striped=is_node(client))
-    _apply_threshold(plan, shares, threshold)
-    return plan
+
+    def attempt(pinned: Container[int]) -> tuple[Plan, Verdict]:
+        plan = make_plan(owners, loads, shares, striped=is_node(client), pinned=pinned)
+        _apply_threshold(plan, shares, _tolerance(plan, by, threshold))
+        return plan, take_verdict(client, plan) if plan.moves else {}
+
+    plan, verdict = attempt(())
+    immovable = {int(slot): why for slot, why in verdict.get("immovable", {}).items()}
+    if stay := [slot for slots, _, _ in plan.moves for slot in slots if slot in immovable]:
+        blocking = [slot for slot in stay if not shares[owners[slot]]]
+        if not blocking and (other := attempt(immovable))[0].moves:
+            return other
+        verdict["refusal"] = immovable[(blocking or stay)[0]]
+    return plan, verdict
+
+
+def _wanted(plan: Plan) -> list[tuple[str, int]]:
+    return [(as_range(named(slots)), to) for slots, _, to in plan.moves]
+
+
+def take_verdict(client: Client, plan: Plan) -> Verdict:
+    """Ask the server what the plan needs, and whether that fits."""
+    try:
+        reply = client.call_patiently("SHARDIS", "MOVE", *plan_words(_wanted(plan)), "DRYRUN")
+    except ServerError as error:
+        if str(error).startswith(("ERR syntax", "ERR unknown", "NOPERM")):
+            return {}
+        raise
+    return dict(json.loads(reply))
+
+
+def summary(
+    plan: Plan, verdict: Verdict, by: str, threshold: float = THRESHOLD_PERCENT, unit: str = "shard"
+) -> str:
+    """Say what the plan needs, or why it has no moves. The dashboard shows this too."""
+    if verdict.get("refusal"):
+        return f"This plan cannot run: {verdict['refusal']}"
+    if verdict:
+        names = "memory_needed", "memory_available", "disk_needed"
+        needed, free, disk = (f"{math.ceil(verdict[name] / (1 << 20))} MB" for name in names)
+        on_disk = f", and {disk} of disk space" if verdict["disk_needed"] else ""
+        return f"This needs {needed} of the {free} of free memory{on_disk}."
+    if plan.moves:
+        return ""
+    skew, (slot, load) = plan.skew(plan.before), plan.heaviest
+    state = f"by {by}: the most loaded {unit} has {skew:.2f} times its share"
+    if skew <= 1 + _tolerance(plan, by, threshold):
+        return f"Already balanced {state}"
+    tool = "hot" if by == "operations" else "bigkeys"
+    return (
+        f"No move would improve the balance {state}. Slot {slot} alone has "
+        f"{load / (sum(plan.before) or 1):.0%} of the total, and a slot cannot be divided; see "
+        f"'shardctl {tool}'"
+    )
+
+
+def _tolerance(plan: Plan, by: str, threshold: float) -> float:
+    """Return the imbalance to ignore, which includes the noise in a small sample of operations."""
+    sampled = max(plan.wanted) * SAMPLED_SECONDS if by == "operations" else 0
+    return max(threshold / 100, NOISE_SIGMAS / math.sqrt(sampled) if sampled else 0)
 
 
 def _planned_shards(status: Status, weights: Sequence[str]) -> int:
@@ -127,14 +199,14 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
     return int(min(wanted, shape["on_demand"]))
 
 
-def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
-    """Clear the plan's moves if no shard is more than `threshold` percent above its target load.
+def _apply_threshold(plan: Plan, shares: Sequence[float], tolerance: float) -> None:
+    """Clear the plan's moves if the imbalance, or what they gain, is within `tolerance`.
 
     `shares` has the weight of each shard (or cluster node). A plan that moves slots off a shard
     with weight 0 is always kept.
     """
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
-    if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
+    if not drains and (plan.skew(plan.before) <= 1 + tolerance or plan.is_futile(tolerance)):
         plan.moves.clear()
 
 
@@ -168,7 +240,7 @@ def take_cluster_plan(
     if not any(loads) and (by != "operations" or 0 in shares):
         loads = [EMPTY_SLOT_LOAD] * SLOTS
     plan = make_plan(owners, loads, shares)
-    _apply_threshold(plan, shares, threshold)
+    _apply_threshold(plan, shares, _tolerance(plan, by, threshold))
     if plan.moves:
         plan.before = [round(load, 1) for load in plan.before]
         plan.after = [round(load, 1) for load in plan.after]
@@ -221,14 +293,17 @@ def rebalance(
 ) -> None:
     """Move slots to balance keys, slots, memory or operations across shards.
 
-    The server stays online. Ctrl-C cancels the remaining moves; run the command again to resume.
+    The server stays online. If the plan does not fit in memory or on disk, nothing moves and the
+    exit code is 1. Ctrl-C cancels the remaining moves; run the command again to resume.
     """
     by = "operations" if by == "ops" else by
 
-    def approved(plan: Plan, nodes: Sequence[str] = ()) -> bool:
-        runs = bool(plan.moves) and not dry_run
+    def approved(plan: Plan, verdict: Verdict, nodes: Sequence[str] = ()) -> bool:
+        runs = bool(plan.moves) and not (dry_run or verdict.get("refusal"))
         if not (runs and as_json):
-            _show(plan, by, threshold, as_json, nodes)
+            _show(plan, verdict, by, threshold, as_json, nodes)
+        if verdict.get("refusal"):
+            click.get_current_context().exit(EXIT_NO)
         return runs and (yes or click.confirm("Move these slots?", abort=True, err=True))
 
     if across_nodes:
@@ -236,21 +311,22 @@ def rebalance(
             primaries.connect()
             plan = take_cluster_plan(primaries, by, weights, threshold)
             primaries.check_databases(plan.moves)
-            if approved(plan, [node.address for node in primaries.nodes]):
+            if approved(plan, {}, [node.address for node in primaries.nodes]):
                 report(Mover(primaries, max_rate, pipeline).run(plan.moves, quiet=as_json), as_json)
         return
     with Client(target) as client:
         if not dry_run:
             await_queued(client)  # they would invalidate the plan
-        plan = take_plan(client, by, weights, threshold)
-        if not approved(plan):
+        plan, verdict = take_plan(client, by, weights, threshold)
+        if not approved(plan, verdict):
             return
-        wanted = [(as_range(named(slots)), to) for slots, _, to in plan.moves]
-        found = run(client, wanted, pace(max_rate, pipeline), quiet=as_json)
+        found = run(client, _wanted(plan), pace(max_rate, pipeline), quiet=as_json)
     report(found, as_json)
 
 
-def _show(plan: Plan, by: str, threshold: float, as_json: bool, nodes: Sequence[str]) -> None:
+def _show(
+    plan: Plan, verdict: Verdict, by: str, threshold: float, as_json: bool, nodes: Sequence[str]
+) -> None:
     unit = "node" if nodes else "shard"
     if as_json:
         print_json(
@@ -263,15 +339,14 @@ def _show(plan: Plan, by: str, threshold: float, as_json: bool, nodes: Sequence[
                 "by": by,
                 "before": plan.before,
                 "after": plan.after if plan.moves else plan.before,
+                **verdict,
             }
         )
-    elif plan.moves:
+        return
+    if plan.moves:
         render.show(_table(plan, by, nodes))
-    else:
-        skew = plan.skew(plan.before)
-        is_balanced = skew <= 1 + threshold / 100
-        verdict = "Already balanced" if is_balanced else "No move would improve the balance"
-        click.echo(f"{verdict} by {by}: the most loaded {unit} has {skew:.2f} times its share")
+    if text := summary(plan, verdict, by, threshold, unit):
+        click.echo(printable(text), err=bool(verdict.get("refusal")))
 
 
 def _table(plan: Plan, by: str, nodes: Sequence[str]) -> Any:

@@ -10,7 +10,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.admin import call_admin
-from shardctl.common.client import Client, Target
+from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.status import parse_info, take_status
 from shardctl.sharding.move import AUTO_IS_OFF, Job, is_auto, watch
@@ -38,12 +38,23 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
         was_auto = is_auto(client)
         if action == "add" and number == 0:
             raise click.UsageError("add at least one shard")
-        if action == "add":
-            wanted += 1 if number is None else number
-            client.call_patiently("CONFIG", "SET", "shards", str(wanted))
-        else:
-            wanted -= 1
-            call_admin(client, "REMOVE-SHARD", str(wanted if number is None else number))
+        try:
+            if action == "add":
+                wanted += 1 if number is None else number
+                client.call_patiently("CONFIG", "SET", "shards", str(wanted))
+            else:
+                wanted -= 1
+                chosen = wanted if number is None else number
+                call_admin(client, "REMOVE-SHARD", str(chosen), patiently=True)
+        except ServerError as error:
+            found = _figures(client)
+            if not (refusal := found.get("problem")) or refusal not in str(error):
+                raise
+            if as_json:
+                print_json({**found, "error": refusal, "moves": []})
+            else:
+                click.echo(f"Nothing was changed: {refusal}", err=True)
+            click.get_current_context().exit(EXIT_NO)
         if was_auto:
             click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
         moved = watch(client, lambda: _moves(client), quiet=as_json)

@@ -1,3 +1,4 @@
+from array import array
 from typing import final
 
 from shards.keyspace.keyspace import Keyspace
@@ -14,9 +15,9 @@ class Survey:
 
     def __init__(self, keyspace: Keyspace) -> None: ...
     # Ends a sampling interval, in which `commands` commands ran in `seconds`.
-    def fold(self, commands: int, seconds: float) -> None: ...
+    def fold(self, commands: int, seconds: float, totals: array[float] | None = None) -> None: ...
     def walk(self, budget_us: int) -> None: ...
-    def slot_lines(self) -> bytes: ...  # INFO slotstats
+    def slot_lines(self, totals: array[float] | None = None) -> bytes: ...  # INFO slotstats
     # (bytes, elements, type, database, key), the largest first
     def largest_keys(self) -> list[tuple[int, int, bytes, int, bytes]]: ...
     # (elements, bytes, type, database, key) of collections, the longest first

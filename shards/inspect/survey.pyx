@@ -21,7 +21,7 @@ cdef enum:
     STEP_KEYS = 64              # between two looks at the clock
     SAMPLES_MAX = 500           # between two calls of `fold`
     NAME_BYTES_MAX = 512        # of keys that are remembered
-    LINE_BYTES_MAX = 128        # of a slot in INFO; four numbers of 20 digits fit
+    LINE_BYTES_MAX = 160        # of a slot in INFO; five numbers of 20 digits fit
     LARGEST = 20
     BUSIEST = 20
     CANDIDATES_MAX = 128        # before all but the largest are forgotten
@@ -77,8 +77,11 @@ cdef class Survey:
             self.hot.note(database, key, n, store_hash(self.keyspace.store, key, n) + database)
         return self.samples < SAMPLES_MAX
 
-    def fold(self, uint64_t commands, double seconds):
-        """Make rates of the samples; so many commands ran since the last call. O(slots)"""
+    def fold(self, uint64_t commands, double seconds, double[::1] totals=None):
+        """Make rates of the samples; so many commands ran since the last call. O(slots)
+
+        Also add each slot's estimated operations to `totals`.
+        """
         cdef uint32_t slot
         cdef double kept, part, stands_for = 1
         if seconds <= 0:
@@ -90,6 +93,8 @@ cdef class Survey:
         part = stands_for * (1 - kept) / seconds
         for slot in range(<uint32_t>SLOTS):
             self.slots[slot].rate = self.slots[slot].rate * kept + self.slots[slot].samples * part
+            if totals is not None:
+                totals[slot] += self.slots[slot].samples * stands_for
             self.slots[slot].samples = 0
         self.samples = 0
         self.hot.age(seconds, stands_for)
@@ -160,7 +165,7 @@ cdef class Survey:
 
     # -- answers
 
-    def slot_lines(self):
+    def slot_lines(self, const double[::1] totals=None):
         """Keys, bytes and operations per second of each slot that has any, as INFO has them.
 
         A slot that the walk has not come to yet has entries as large as those elsewhere. O(slots)
@@ -169,7 +174,7 @@ cdef class Survey:
         cdef Database *database
         cdef SlotFigures *slot
         cdef uint32_t i, number
-        cdef uint64_t keys, tenths
+        cdef uint64_t keys, tenths, total
         cdef double average = self.average
         cdef size_t used = 0
         cdef char *text = <char *>malloc(SLOTS * LINE_BYTES_MAX)
@@ -184,14 +189,16 @@ cdef class Survey:
                 if database != NULL and database.size:
                     keys += table_size(database.keys[i])
             slot = &self.slots[i]
-            if keys == 0 and slot.rate < LEAST_RATE:
+            total = 0 if totals is None else <uint64_t>(totals[i] * 10 + 0.5)
+            if keys == 0 and total == 0 and slot.rate < LEAST_RATE:
                 continue
             tenths = <uint64_t>(slot.rate * 10 + 0.5)
             used += snprintf(
                 text + used, LINE_BYTES_MAX,
-                b"slot_%u:keys=%llu,memory=%llu,ops_per_sec=%llu.%u\r\n",
+                b"slot_%u:keys=%llu,memory=%llu,ops_per_sec=%llu.%u,ops=%llu.%u\r\n",
                 i, <unsigned long long>keys, <unsigned long long>(keys * average_of(slot, average)),
-                <unsigned long long>(tenths // 10), <unsigned int>(tenths % 10))
+                <unsigned long long>(tenths // 10), <unsigned int>(tenths % 10),
+                <unsigned long long>(total // 10), <unsigned int>(total % 10))
         try:
             return PyBytes_FromStringAndSize(text, used)
         finally:

@@ -8,13 +8,11 @@ class DefragPass:
     """Moves keys so that the gaps between them merge, in small steps."""
 
     def __init__(
-        self, keyspace: Keyspace, force: bool = False, zone: Zone | None = None, room: int = 0
+        self, keyspace: Keyspace, force: bool = False, zone: Zone | None = None
     ) -> None: ...
     def step(self) -> bool: ...  # False once the pass is complete
     @property
     def moved(self) -> int: ...  # the number of blocks moved
-    @property
-    def copied(self) -> int: ...  # bytes of collections of many blocks, out of a Zone
     @property
     def pinned(self) -> int: ...  # keys whose value could not move at the time
     @property

@@ -7,11 +7,11 @@ ones, so it takes a few passes to clear a sparse region.
 Entries, slot tables, listpacks and intsets move. The nodes of large collections do not.
 
 That is too slow for the thinly spread gaps that a slot move leaves. A pass with a Zone (zone.pxd)
-instead moves everything out of one range of the heap, and also copies collections of medium size.
+instead moves all such blocks out of one range of the heap.
 """
 
 cimport cython
-from libc.stdint cimport int64_t, intptr_t, uint32_t, uint64_t, uintptr_t
+from libc.stdint cimport intptr_t, uint32_t, uint64_t, uintptr_t
 from libc.string cimport memcpy
 
 from protocol.native cimport prefetch
@@ -30,7 +30,7 @@ from shards.keyspace.table cimport (
 from shards.keyspace.zone cimport Zone
 from shards.memory.allocation cimport Pool, malloc_usable_size, pool_alloc, pool_free, pool_resize
 from shards.types.intset cimport Intset, intset_bytes
-from shards.types.kinds cimport ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, TypeHooks
+from shards.types.kinds cimport ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX
 from shards.types.listpack cimport Listpack
 
 from shards.memory.heap import heap_start
@@ -47,7 +47,7 @@ cdef enum:
     RUN_ENTRIES_MAX = 16            # adjacent ones, moved in one visit
     GUESS_BYTES = 256               # a longer key name ends such a run
     BLOCK_BYTES_MAX = 32 << 10      # larger blocks stay in place
-    ZONE_BYTES_MAX = 128 << 10      # of a block or collection that is moved out of a Zone
+    ZONE_BYTES_MAX = 128 << 10      # of a block that is moved out of a Zone
     GAP_FRACTION_MIN = 16           # so do those that are this many times larger than the gap
     GAP_WASTE_MAX = 8 << 10         # HeapSweep returns the rest of a larger gap
     PREV_INUSE = 1                  # a flag in the size field of glibc's chunk header
@@ -67,28 +67,25 @@ cdef class DefragPass:
     """One incremental pass over a keyspace. Commands may run between steps.
 
     Keys in a table that is resized meanwhile may be missed. `force` moves blocks whether or not
-    they follow a gap, for tests. With a `zone`, copies may raise used_memory by `room` bytes.
+    they follow a gap, for tests.
     """
 
     cdef Keyspace keyspace
     cdef bint force
     cdef Zone zone                  # or None
-    cdef int64_t room
     cdef size_t steps_since_collection
     cdef uintptr_t heap_start
     cdef uint32_t database          # physical; with the next two, where the pass continues
     cdef uint32_t slot
     cdef size_t bucket
     cdef readonly uint64_t moved    # blocks
-    cdef readonly uint64_t copied   # bytes of collections of many blocks
     cdef readonly uint64_t pinned   # keys whose value could not move at the time
     cdef readonly uint64_t wasted   # resident bytes in the gaps that were found
 
-    def __cinit__(self, Keyspace keyspace not None, bint force=False, Zone zone=None,
-                  int64_t room=0):
+    def __cinit__(self, Keyspace keyspace not None, bint force=False, Zone zone=None):
         self.keyspace = keyspace
         self.force = force
-        self.zone, self.room = zone, room
+        self.zone = zone
         self.heap_start = heap_start()
 
     def step(self) -> bool:
@@ -135,7 +132,7 @@ cdef class DefragPass:
         cdef size_t[ZONE_STEP_BUCKETS_MAX] found
         cdef size_t i, count = 0, read_end = end
         cdef uintptr_t start = self.zone.start, length = self.zone.length
-        cdef uint64_t bytes_max = self.zone.pool_total + self.copied + ZONE_BYTES_MAX
+        cdef uint64_t bytes_max = self.zone.pool_total + ZONE_BYTES_MAX
         cdef Entry *entry
         # Reading an entry is a cache miss. Outside a Zone, only a collection is worth one, so the
         # entries there are merely sampled until one is found.
@@ -158,7 +155,7 @@ cdef class DefragPass:
                 self.steps_since_collection = 0
                 self._visit_value(database, entry)
             self._visit_entry(database, entry)
-            if self.zone.pool_total + self.copied > bytes_max:
+            if self.zone.pool_total > bytes_max:
                 return found[i] + 1
         return end
 
@@ -181,27 +178,6 @@ cdef class DefragPass:
         cdef Key key
         if size and self._should_move(value, size) and self._find_movable(database, entry, &key):
             entry_set_pointer(entry, entry_encoding(entry), self._move(&database.pool, value, size))
-        elif self.zone is not None and not size:
-            self._copy_value(database, entry)
-
-    cdef void _copy_value(self, Database *database, Entry *entry) noexcept:
-        """Move a collection of many blocks. They were usually allocated near its first one."""
-        cdef const TypeHooks *hooks = &database.types[<int>entry_type(entry)]
-        cdef void *value = entry_pointer(entry)
-        cdef Key key
-        cdef int64_t size = hooks.footprint(entry_encoding(entry), value)
-        if size > ZONE_BYTES_MAX or not self._find_movable(database, entry, &key):
-            return
-        cdef void *copy = hooks.copy(&database.pool, entry_encoding(entry), value)
-        cdef int64_t growth = <int64_t>hooks.footprint(entry_encoding(entry), copy) - size
-        self.copied += size
-        if growth <= self.room:
-            self.room -= growth
-            entry_set_pointer(entry, entry_encoding(entry), copy)
-            self.moved += 1
-        else:
-            value = copy
-        self.zone.keep_value(&database.pool, hooks, entry_encoding(entry), value)
 
     cdef void _visit_entry(self, Database *database, Entry *entry) noexcept:
         """Move an entry and those right behind it: the more of them, the larger the gap is."""

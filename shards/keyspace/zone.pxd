@@ -4,9 +4,6 @@ malloc cannot be told where to allocate. A Zone therefore keeps every block that
 range, and every gap in the range that malloc offers instead. The copies thus land in the gaps
 elsewhere. When the Zone releases what it holds, the range becomes a few large free chunks.
 
-A collection of many blocks is copied by its own type, which takes whatever malloc offers. For
-those, a Zone can first allocate ("plug") all the gaps in its range, in O(free bytes of the heap).
-
 Contract
 1. Call `prepare` until it returns False, move the blocks, then call `release` until it does too.
 2. A Zone is only a hint. With another allocator it is empty, and a block that stays costs a page.
@@ -14,9 +11,7 @@ Contract
 
 from libc.stdint cimport uint8_t, uint64_t, uintptr_t
 
-from protocol.buffer cimport Buffer
 from shards.memory.allocation cimport Pool
-from shards.types.kinds cimport EntryEncoding, TypeHooks
 
 
 cdef class Zone:
@@ -29,21 +24,15 @@ cdef class Zone:
     cdef uintptr_t start            # the address of that page
     cdef size_t length              # no block beyond start + length is in the range
     cdef bint is_everything
-    cdef int misses                 # consecutive plugs that came from released pages
     cdef Pool pool                  # of the blocks in the lists below
     cdef uint64_t pool_total
     # Blocks in the range, in one list per page so that they are freed in address order. The first
     # word of each links to the next. A last list has those outside the heap.
     cdef void ***held
     cdef size_t held_page           # the lists below this one are empty
-    cdef void **spare               # plugs outside the range, which are freed again
-    cdef Buffer values              # of HeldValue
 
     cdef size_t page_of(self, const void *address) noexcept
     cdef int state_of(self, const void *address) noexcept
     cdef bint contains(self, const void *block) noexcept
     # Copy `size` bytes of a block of `pool` to a new block outside the range, and keep the old one.
     cdef void *move(self, Pool *pool, void *block, size_t size) noexcept
-    # Take over a collection of `pool` that has been replaced by a copy.
-    cdef void keep_value(self, Pool *pool, const TypeHooks *hooks, EntryEncoding encoding,
-                         void *value) noexcept

@@ -4,16 +4,11 @@ from typing import final
 class Zone:
     """The highest `size` resident bytes of the heap below `end_page`, which are to be emptied.
 
-    With `plugs`, its gaps are allocated first. With `is_everything`, every block counts as inside
-    it, for tests.
+    With `is_everything`, every block counts as inside it, for tests.
     """
 
     def __init__(
-        self,
-        size: int,
-        end_page: int | None = None,
-        is_everything: bool = False,
-        plugs: bool = False,
+        self, size: int, end_page: int | None = None, is_everything: bool = False
     ) -> None: ...
     @property
     def first_page(self) -> int: ...  # valid once prepared; 0 at the bottom of the heap

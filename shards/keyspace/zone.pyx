@@ -5,12 +5,10 @@ from libc.stdint cimport intptr_t, uint8_t, uintptr_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy
 
-from protocol.buffer cimport buffer_append, buffer_free
 from shards.memory.allocation cimport (
     Pool, malloc_usable_size, page_bytes, pool_alloc, pool_charge, pool_discharge, pool_free,
     pool_resize,
 )
-from shards.types.kinds cimport EntryEncoding, TypeHooks
 
 from shards.memory.heap import heap_start
 
@@ -28,17 +26,9 @@ cdef enum PageState:
 cdef enum:
     SURVEY_PAGES = 8192             # per step
     BLOCKS_PER_STEP = 128
-    PLUG_BYTES = 24                 # glibc's smallest block
-    SORTING_BYTES = 1100            # a request that is too large for glibc's shortcuts
     SPLIT_BYTES = 32                # glibc splits a chunk only if this much remains
-    MISSES_MAX = 3
     RETRIES_MAX = 1024              # gaps in the range that one move may use up
     LISTS_PER_STEP = 4096
-
-cdef struct HeldValue:
-    const TypeHooks *hooks
-    EntryEncoding encoding
-    void *value
 
 
 cdef inline void push(void ***head, void *block) noexcept:
@@ -68,7 +58,7 @@ cdef uint64_t list_bytes(void **block) noexcept:
 
 @cython.final
 cdef class Zone:
-    def __cinit__(self, size_t size, end_page=None, bint is_everything=False, bint plugs=False):
+    def __cinit__(self, size_t size, end_page=None, bint is_everything=False):
         self.pool.total = &self.pool_total
         self.heap_start = <uintptr_t>heap_start() & ~(page_bytes() - 1)
         self.page_count = (<uintptr_t>sbrk(0) - self.heap_start) // page_bytes()
@@ -81,12 +71,10 @@ cdef class Zone:
         self.first_page = self.page_count if end_page is None else min(end_page, self.page_count)
         self.is_everything = is_everything
         self.length = <size_t>-1 if is_everything else 0
-        self.misses = 0 if plugs else MISSES_MAX
 
     def __dealloc__(self):
-        while release_some(self):
+        while free_held(self):
             pass
-        buffer_free(&self.values)
         free(self.pages)
         free(self.held)
 
@@ -95,18 +83,16 @@ cdef class Zone:
             survey(self)
         elif self.wanted_pages and self.first_page and not self.is_everything:
             choose(self)
-        elif self.misses < MISSES_MAX:
-            plug(self)
         else:
-            return free_some(&self.pool, &self.spare)
+            return False
         return True
 
     def release(self) -> bool:
-        return release_some(self)
+        return free_held(self)
 
     def check(self) -> None:
         cdef size_t page
-        cdef uint64_t size = list_bytes(self.spare)
+        cdef uint64_t size = 0
         cdef void **block
         assert self.pages[self.page_count] == RELEASED, "a page beyond the heap"
         for page in range(self.page_count + 1):
@@ -122,7 +108,6 @@ cdef class Zone:
                 assert self.contains(block), "a held block outside the range"
                 block = <void **>block[0]
         assert size == self.pool.bytes == self.pool_total, "the held bytes"
-        assert self.values.used % sizeof(HeldValue) == 0, "a partial value"
 
     cdef size_t page_of(self, const void *address) noexcept:
         return min((<uintptr_t>address - self.heap_start) // page_bytes(), self.page_count)
@@ -154,12 +139,6 @@ cdef class Zone:
         hold(self, pool, block)
         return copy
 
-    cdef void keep_value(self, Pool *pool, const TypeHooks *hooks, EntryEncoding encoding,
-                         void *value) noexcept:
-        cdef HeldValue held = HeldValue(hooks, encoding, value)
-        pool_discharge(pool, hooks.footprint(encoding, value))
-        buffer_append(&self.values, &held, sizeof(held))
-
 
 cdef void hold(Zone zone, Pool *pool, void *block) noexcept:
     cdef size_t size = malloc_usable_size(block), page = zone.page_of(block)
@@ -190,27 +169,6 @@ cdef void choose(Zone zone) noexcept:
     zone.length = (zone.page_count - zone.first_page) * page_bytes()
 
 
-cdef void plug(Zone zone) noexcept:
-    """malloc uses the smallest free chunk first, so released pages mean that no gap is left."""
-    cdef void *block
-    cdef int state
-    for _ in range(<int>BLOCKS_PER_STEP):
-        block = pool_alloc(&zone.pool, PLUG_BYTES)
-        state = zone.state_of(block)
-        if state == IN_ZONE:
-            hold(zone, &zone.pool, block)
-        else:
-            push(&zone.spare, block)
-        if state != RELEASED:
-            zone.misses = 0
-            continue
-        # glibc also prefers the chunk that it split last. A larger request ends that.
-        push(&zone.spare, pool_alloc(&zone.pool, SORTING_BYTES))
-        zone.misses += 1
-        if zone.misses == MISSES_MAX:
-            return
-
-
 cdef bint free_held(Zone zone) noexcept:
     """Free some blocks of the lowest page that has any. False if no page is left."""
     for _ in range(<int>LISTS_PER_STEP):
@@ -219,15 +177,4 @@ cdef bint free_held(Zone zone) noexcept:
         if free_some(&zone.pool, &zone.held[zone.held_page]):
             break
         zone.held_page += 1
-    return True
-
-
-cdef bint release_some(Zone zone) noexcept:
-    cdef Pool detached = Pool(0, NULL, NULL)
-    cdef const HeldValue *held
-    if not zone.values.used:
-        return free_some(&zone.pool, &zone.spare) or free_held(zone)
-    zone.values.used -= sizeof(HeldValue)
-    held = <const HeldValue *>(zone.values.data + zone.values.used)
-    held.hooks.free(&detached, held.encoding, held.value)
     return True

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 import time
 from collections.abc import Callable
 from typing import Final
@@ -37,8 +36,6 @@ REMAINDER_SHARE: Final = 1 / 4
 """This much of the excess is not worth another round, which visits every key."""
 PROGRESS_MIN: Final = 1 / 8
 """A round has failed if it returns less than this share of its range."""
-PLUGGED_SHARE_MIN: Final = 1 / 8
-"""A round plugs its gaps if collections of many blocks made up this share of the previous one."""
 FAILURES_MAX: Final = 4
 """Consecutive failed rounds. A range may hold what cannot move."""
 
@@ -50,7 +47,6 @@ class Compactor:
         self._keyspace = keyspace
         self._limit = limit
         self._end_page: int | None = None
-        self._plugs = False
         self.is_running = False
 
     def slack(self) -> int:
@@ -61,7 +57,8 @@ class Compactor:
     async def compact(self, goal: int, spare: int) -> None:
         """Try to bring the slack close to `goal` bytes. O(keys) per round
 
-        Use at most about `spare` bytes of additional memory meanwhile.
+        Use at most about `spare` bytes of additional memory meanwhile. With 0, only release the
+        pages that are already free.
         """
         while self.is_running:  # noqa: ASYNC110 - left over from a cancelled move
             await asyncio.sleep(REST_SECONDS)
@@ -73,7 +70,7 @@ class Compactor:
             await _run(HeapSweep().step)
             failures = 0
             enough = goal + (self.slack() - goal) * REMAINDER_SHARE
-            for _ in range(ROUNDS_MAX):
+            for _ in range(ROUNDS_MAX if spare else 0):
                 before = self.slack()
                 if before <= max(goal, enough) or failures == FAILURES_MAX:
                     return
@@ -90,12 +87,9 @@ class Compactor:
         The ranges go down the heap and wrap around. Starting at the top each time would move the
         same blocks again and again: those that fit no gap end up there.
         """
-        zone = Zone(size, self._end_page, plugs=self._plugs)
+        zone = Zone(size, self._end_page)
         await _run(zone.prepare)
-        room = max(self._limit.room() // 2, 0) if self._limit.maximum else sys.maxsize // 2
-        defrag = DefragPass(self._keyspace, zone=zone, room=room)
-        await _run(defrag.step)
-        self._plugs = defrag.copied > size * PLUGGED_SHARE_MIN
+        await _run(DefragPass(self._keyspace, zone=zone).step)
         await _run(zone.release)
         await _run(HeapSweep().step)
         self._end_page = zone.first_page or None

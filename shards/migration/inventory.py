@@ -47,15 +47,15 @@ async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]
         if not runner.keyspace.slot_databases(slot):
             found.append([])
             continue
-        size = documents = element = whole = 0
+        size = documents = element = whole = pinned = 0
         for step in measure_slot(runner.keyspace, slot, message["streams"], message["pieces"]):
-            size, documents = size + step[0], documents + step[1]
+            size, documents, pinned = size + step[0], documents + step[1], pinned + step[4]
             element, whole = max(element, step[2]), max(whole, step[3])
             if size > message["largest"]:
                 break
             if time.perf_counter() >= until:
                 until = await next_slice()
-        found.append([size, documents, element, whole])
+        found.append([size, documents, element, whole, pinned])
         left -= size
         if left < 0:
             break

@@ -16,7 +16,10 @@ from shards.keyspace.store cimport (
 from shards.keyspace.table cimport table_size
 from shards.types.dict cimport Dict, DictItem, dict_scan
 from shards.types.idtree cimport IdCursor, idcursor_entry, idcursor_next, idtree_seek_first
-from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
+from shards.types.kinds cimport (
+    ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_QUICKLIST,
+    ENCODING_SKIPLIST, ENCODING_STREAM,
+)
 from shards.types.listpack cimport Listpack
 from shards.types.quicklist cimport Quicklist, QuicklistNode
 from shards.types.scoretree cimport Zset
@@ -99,7 +102,7 @@ cdef tuple search_step(Keyspace keyspace, int database, bytes name, place):
 
 cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t cursor,
                         bint streams, list large):
-    cdef uint64_t size, total = 0, documents = 0, element = 0, whole = 0
+    cdef uint64_t size, total = 0, documents = 0, element = 0, whole = 0, pinned = 0
     cdef EntryType type
     cdef Entry *entry
     cdef size_t i, length
@@ -114,6 +117,8 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
         element = max(element, <uint64_t>length)
         if type == TYPE_STRING:
             continue
+        if entry_encoding(entry) not in (ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_INTSET):
+            pinned += size
         if type == TYPE_HASH or core_type(type) == NULL:
             documents += size
         if large is not None and (size > SEARCHED_BYTES_MIN or is_compressed(entry)):
@@ -122,7 +127,9 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
             element = max(element, size // max(store_value_length(store, entry), <uint64_t>1))
         elif size > whole and not (has_tables(type) or (streams and has_sender(type))):
             whole = size
-    return cursor, (total, documents if database == store.physical[0] else 0, element, whole)
+    if database != store.physical[0]:
+        documents = 0
+    return cursor, (total, documents, element, whole, pinned)
 
 
 def measure_slot(Keyspace keyspace not None, uint32_t slot, bint streams=True, bint pieces=False):
@@ -137,7 +144,7 @@ def measure_slot(Keyspace keyspace not None, uint32_t slot, bint streams=True, b
                 name, place = large.pop(), None
                 while place != 0:
                     place, piece = search_step(keyspace, database, name, place or 0)
-                    yield 0, 0, piece, 0
+                    yield 0, 0, piece, 0, 0
 
 
 def add_key_counts(Keyspace keyspace not None, int number, uint32_t[::1] counts not None):

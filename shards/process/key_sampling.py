@@ -7,9 +7,10 @@ the results. With `key-survey always`, it never stops.
 from __future__ import annotations
 
 import time
+from array import array
 from typing import Any, Final
 
-from protocol.slots import key_slot
+from protocol.slots import SLOTS, key_slot
 from shards.execution.call.runner import Runner
 from shards.inspect.survey import Survey
 
@@ -36,6 +37,7 @@ class KeySampling:
         self._folded_at = 0.0
         self._processed = 0
         self._always = False
+        self._totals = array("d")  # each slot's operations since sampling began
 
     def keep(self, always: bool) -> None:
         """Set whether keys are sampled all the time, or only while clients ask for the results.
@@ -49,6 +51,7 @@ class KeySampling:
     def _start(self) -> None:
         self._survey = Survey(self._runner.keyspace)
         self._survey.walk(WALK_US)
+        self._totals = array("d", [0]) * SLOTS
         self._began_at = time.monotonic()
         self._begin(self._began_at)
 
@@ -61,10 +64,12 @@ class KeySampling:
         if self._survey is None:
             self._start()
         assert self._survey is not None
+        if slots:  # so that the totals of all shards cover the same time
+            self._fold(self._survey, time.monotonic())
         return {
             "seconds": self._asked_at - self._began_at,
             "looked_at": self._survey.looked_at(),
-            "slots": self._survey.slot_lines() if slots else b"",
+            "slots": self._survey.slot_lines(self._totals) if slots else b"",
             "largest": self._survey.largest_keys(),
             "longest": self._survey.longest_keys(),
             "busiest": self._owned(self._survey.busiest_keys()),
@@ -91,10 +96,13 @@ class KeySampling:
             self._survey = None
             self._runner.set_survey(None)
             return
+        self._fold(self._survey, now)
+        self._survey.walk(WALK_US if self._survey.looked_at() < 100 else LATER_WALK_US)
+
+    def _fold(self, survey: Survey, now: float) -> None:
         # CONFIG RESETSTAT can reset the count.
         processed = max(self._runner.commands_processed - self._processed, 0)
-        self._survey.fold(processed, now - self._folded_at)
-        self._survey.walk(WALK_US if self._survey.looked_at() < 100 else LATER_WALK_US)
+        survey.fold(processed, now - self._folded_at, self._totals)
         self._begin(now)
 
     def _begin(self, now: float) -> None:

@@ -252,9 +252,8 @@ def test_a_slot_that_exceeds_the_budget_stays(own_server):
         limit(client, "allkeys-lru", ROOM)
         job = move(server, f"{slot(b'a') - 1}-{slot(b'a') + 1}", 0)
         assert (job["state"], job["slots_moved"]) == ("failed", 2), job
-        assert client.call("CONFIG", "SET", "shards", 1) == OK
-        until(lambda: not state(client)["changing"], PATIENCE_SECONDS)
-        assert "raise transit-memory-budget" in state(client)["error"]
+        assert b"raise transit-memory-budget" in client.call("CONFIG", "SET", "shards", 1)
+        assert state(client)["shards"] == 2
         client.call("CONFIG", "SET", "transit-memory-budget", 0)
         resized(server, 1)
         assert client.call("SCARD", "a") == b":%d\r\n" % KEYS

@@ -14,7 +14,7 @@ from tests.integration.test_resident_memory import without_asan
 from tests.support.durable import LOGGED, ours, started
 from tests.support.moving import PATIENCE_SECONDS, move
 from tests.support.patience import until
-from tests.support.shardctl import shardctl
+from tests.support.shardctl import as_json, shardctl
 from tests.support.slots import slot
 from tests.unit.shards.migration.test_large_module_values import VALUES
 
@@ -25,6 +25,14 @@ def resize(client, count):
     assert client.call("CONFIG", "SET", "shards", count) == OK
     until(lambda: not state(client)["changing"], PATIENCE_SECONDS)
     return state(client)
+
+
+def refusal(client, count):
+    """Return the error of a resize, which must have changed nothing."""
+    before = state(client)
+    reply, after = client.call("CONFIG", "SET", "shards", count), state(client)
+    assert all(before[name] == after[name] for name in ("shards", "wanted", "changing", "moves"))
+    return reply.decode()
 
 
 def found(client, query):
@@ -57,8 +65,10 @@ def test_a_text_index_is_not_split_beyond_maxmemory(own_server):
         )
         assert found(client, "*") == 2000
         limit(client, "allkeys-lru", counted(client) // 20)
-        assert "raise maxmemory" in resize(client, 2)["error"]
-        assert b"shape_move_problem:the search indexes" in client.call("INFO", "everything")
+        assert "raise maxmemory" in refusal(client, 2)
+        assert b"shape_move_problem:not enough unused maxmemory" in client.call(
+            "INFO", "everything"
+        )
         limit(client, "allkeys-lru", counted(client) * 2)
         assert resize(client, 3)["error"] == state(client)["problem"] == ""
         assert (found(client, "*"), info(client, "evicted_keys")) == (2000, 0)
@@ -85,9 +95,7 @@ def test_a_slot_that_would_stall_stays_until_it_is_moved_by_itself(own_server):
     with server.client(PATIENCE_SECONDS) as client:
         client.call("RPUSH", "a", "x" * (17 * MIB))  # on shard 1
         advice = f"shardctl move {slot(b'a')} --to"
-        refused = resize(client, 1)
-        assert (refused["shards"], refused["moves"]) == (2, [])
-        assert advice in refused["error"]
+        assert advice in refusal(client, 1)
         assert move(server, str(slot(b"a")), 0)["state"] == "done"
         assert resize(client, 1)["shards"] == 1
         grown = resize(client, 2)
@@ -104,13 +112,14 @@ def test_shardctl_neither_forces_a_planned_move_nor_hides_its_refusal(own_server
         client.call("SETRANGE", "b", 17 * MIB, "x")
         added = shardctl(server, "shards", "add")
         assert (added.returncode, "shardctl move 16383" in added.stderr) == (1, True)
-        done = shardctl(server, "rebalance", "--by", "memory", "--yes")
+        around = as_json(server, "rebalance", "--by", "memory", "--dry-run")
+        assert [one["slots"] for one in around["moves"]] == [str(slot(b"b"))]
+        done = shardctl(server, "rebalance", "--weight", "0=0", "--yes")
         assert (done.returncode, "shardctl move 16383" in done.stderr) == (1, True)
         assert shardctl(server, "move", 16383, "--to", 1).returncode == 0
         plan = json.loads(shardctl(server, "rebalance", "--by", "memory", "--json").stdout)
         assert plan["before"] == pytest.approx([17 * MIB] * 2, rel=0.1)
-        refused = resize(client, 1)
-        assert (refused["shards"], refused["moves"]) == (2, [])
+        assert "shardctl move 16383" in refusal(client, 1)
 
 
 def test_module_values_that_moved_in_pieces_are_in_the_aof(own_server):
@@ -134,7 +143,7 @@ def test_keys_of_many_databases_move(own_server):
             client.pipeline([("SELECT", database), ("MSET", *range(20))])
         digest = client.call("DEBUG", "DIGEST")
         limit(client, "allkeys-lru", 10 * MIB)  # the new shard needs 19 MiB for its databases
-        assert "databases would outgrow maxmemory" in resize(client, 2)["error"]
+        assert "raise maxmemory" in refusal(client, 2)
         assert resize(client, 1)["shards"] == 1
         limit(client, "allkeys-lru", 21 * MIB)
         resized(server, 2)
@@ -151,3 +160,52 @@ def test_converting_the_aof_returns_the_memory_of_other_shards_keys(tmp_path):
         lines = (client.call("INFO", "everything").split(b"shard%d:" % n)[1] for n in range(2))
         first, second = (resident_bytes(int(one.split(b"pid=")[1].split(b",")[0])) for one in lines)
         assert first - second < counted(client) / 4
+
+
+def add_hashes(client, megabytes):
+    for field in range(megabytes):
+        client.pipeline(("HSET", f"h{n}", field, "x" * 4096) for n in range(256))
+
+
+@without_asan
+def test_a_plan_that_does_not_fit_changes_nothing(own_server):
+    server = own_server(shards=0, workers=1, extra=("--memory-limit", "200mb"))
+    with server.client(PATIENCE_SECONDS) as client:
+        add_hashes(client, 120)
+        words = "rebalance", "--weight", "1=1"
+        plan = as_json(server, *words, "--dry-run", code=1)
+        assert plan["memory_needed"] > max(plan["memory_available"], 60 * MIB)
+        for command in (*words, "--yes"), ("shards", "add"), ("move", "0-9000", "--to", 1):
+            done = shardctl(server, *command)
+            assert (done.returncode, "MB missing" in done.stderr) == (1, True)
+        assert b"MB missing" in client.call("DEBUG", "RESHAPE", 2)
+        assert (state(client)["shards"], state(client)["shape"]["mode"]) == (1, "auto")
+
+
+@pytest.mark.parametrize("words", [("shards", "add"), ("rebalance", "--weight", "0=0", "--yes")])
+def test_a_plan_ends_with_one_aof_rewrite(own_server, words):
+    options = "--appendonly", "yes", "--auto-aof-rewrite-min-size", "1gb"
+    server = own_server(shards=3, workers=1, extra=options)
+    with server.client(PATIENCE_SECONDS) as client:
+        add_hashes(client, 80)
+        before = info(client, "aof_rewrites")
+        assert shardctl(server, *words).returncode == 0
+        assert info(client, "aof_rewrites") == before + 1
+        assert info(client, "aof_rewrite_in_progress") == 0
+
+
+def test_a_new_shards_port_knows_the_loaded_scripts(own_server):
+    server = own_server(shards=2, workers=1, extra=("--cluster-enabled", "yes"))
+    resized(server, 1)  # so that the next port is one of those reserved
+    with server.client(PATIENCE_SECONDS) as client:
+        sha = client.call("SCRIPT", "LOAD", "return 7").split()[1]
+    resized(server, 2)
+    with server.node(1).client() as client:
+        assert client.call("EVALSHA", sha, 0) == b":7\r\n"
+
+
+def test_a_slots_operations_are_counted_up_to_the_request(own_server):
+    with own_server(shards=2, workers=1).client() as client:
+        client.call("INFO", "slotstats")
+        client.pipeline([("INCR", "a")] * 100)
+        assert b",ops=100.0\r\n" in client.call("INFO", "slotstats")

@@ -3,12 +3,16 @@
 The policy is the real one, except that its thresholds are lowered.
 """
 
+import time
 from itertools import count
 
 import pytest
 
+from persistence.files.mode_file import Mode, ModeRecord, remember_mode, use_mode
+from router.shape.trial import History
 from shardctl.common.client import Client, Target
 from shardctl.diagnosis.doctor import examine
+from tests.support.moving import die_at_once
 from tests.support.patience import attempts, until
 from tests.support.shapes import reshape, restart, shape_of
 
@@ -136,6 +140,28 @@ def test_shards_merge_for_costs_without_multi_key_commands(
         assert reason in found["reason"]
 
 
+def restart_with(server, record):
+    die_at_once(server)
+    use_mode(record)
+    try:
+        remember_mode(server.directory)
+    finally:
+        use_mode(None)
+    server.start()
+    server.wait_until_loaded()
+
+
+def test_doctor_reports_the_wait_after_a_merge_and_shards_auto_ends_it(own_server):
+    server = own_server(shards=0, workers=1)
+    restart_with(server, ModeRecord(Mode.AUTO, history=History().merging(2, time.time()).text()))
+    with Client(Target("127.0.0.1", server.port)) as admin:
+        assert any("holds back a split" in finding.what for finding in examine(admin)[1])
+        admin.call("CONFIG", "SET", "shards", "auto")
+    ticks = shape_of(server)["ticks"]
+    until(lambda: shape_of(server)["ticks"] > ticks + 1)
+    assert shape_of(server)["hold_seconds"] == 0
+
+
 def test_a_resize_that_keeps_failing_is_abandoned_and_reported(own_server):
     server = own_server(shards=0, workers=1, extra=("--transit-memory-budget", "1mb"))
     reshape(server, 2)
@@ -144,6 +170,10 @@ def test_a_resize_that_keeps_failing_is_abandoned_and_reported(own_server):
             client.call("SETRANGE", key, 4 << 20, "x")
         client.call("CONFIG", "SET", "maxmemory", info(client, "memory")["used_memory"])
         assert client.call("DEBUG", "RESHAPE", 1).startswith(b"-ERR")
+        assert (shape_of(server)["resizing"], shape_of(server)["stuck"]) == (0, 1)
+        client.call("SAVE")
+    restart_with(server, ModeRecord(Mode.AUTO, 1))  # as if the merge had begun earlier
+    with server.client(60) as client:
         until(lambda: shape_of(server)["failure"], what=server.log)
         found = shape_of(server)
         assert (found["shards"], found["resizing"], found["stuck"]) == (2, 0, 1)

@@ -39,7 +39,7 @@ def endless_steps(shard: Shard, moved: list[int], *, has_zone: bool) -> Iterator
         zone = Zone(0, is_everything=True) if has_zone else None
         while zone and zone.prepare():
             pass
-        defrag = DefragPass(shard.keyspace, force=True, zone=zone, room=len(moved) % 2 * 10_000)
+        defrag = DefragPass(shard.keyspace, force=True, zone=zone)
         yield from iter(defrag.step, False)
         moved.append(defrag.moved)
         shard.keyspace.check()

@@ -53,7 +53,7 @@ class Heap:
         return len(moved)
 
 
-@pytest.mark.parametrize("kind", ["plain", "plugs", "everything"])
+@pytest.mark.parametrize("kind", ["plain", "everything"])
 @pytest.mark.parametrize("seed", range(2))
 def test_blocks_leave_the_zone_intact(seed, kind):
     heap, moved = Heap(seed), 0
@@ -69,7 +69,7 @@ def test_blocks_leave_the_zone_intact(seed, kind):
             if heap.blocks.is_in(zone, middle) or not zone.first_page:
                 break
             size += size // 2
-        zone = Zone(size, is_everything=is_everything, plugs=kind == "plugs")
+        zone = Zone(size, is_everything=is_everything)
         all(iter(zone.prepare, False))
         zone.check()
         moved += heap.empty(zone, is_everything=is_everything)

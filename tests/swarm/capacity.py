@@ -68,8 +68,11 @@ def _move_slots(group: Group, node: Node, random: Random) -> None:
 
 
 def _resize(group: Group, node: Node, random: Random) -> None:
-    """Change the shard count. The server may abort the resize for lack of memory."""
-    node.configure("shards", node.shard_count % 4 + 1)
+    """Change the shard count. The server may refuse the resize for lack of memory."""
+    count = node.shard_count % 4 + 1
+    if "raise maxmemory" in str(node.ask("CONFIG", "SET", "shards", count)):
+        return
+    node.configure("shards", count)
     node.await_resize()
     node.settings["shards"] = node.report("SHARDS")["shards"]
 

@@ -18,7 +18,7 @@ from typing import Final
 from actors.ipc.messages import Caller
 from actors.system.container import spare_memory
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
-from actors.system.memory_advice import upgrade_bytes
+from actors.system.footprint import aof_disk_bytes, upgrade_bytes
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
 from protocol.commands import F
@@ -44,8 +44,6 @@ from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 
 REGROUP_ARGUMENTS_MAX: Final = 4
-AOF_RESERVE_BYTES: Final = 8 << 20
-"""The disk space that each shard preallocates for a new AOF."""
 
 
 @admin_command("SHARDIS|KEY-GROUPS", arity=2, flags=DATA)
@@ -69,7 +67,7 @@ async def shardis_key_groups(
     # Converting the AOFs needs room for both the temporary RDB files and the new base files.
     if config["appendonly"]:
         directory = rewriter.place.path
-        needed = 2 * used + AOF_RESERVE_BYTES * config["shards"]
+        needed = aof_disk_bytes(used, used, config["shards"])
     try:
         is_regrouping = regrouping.is_active  # read this first, as it may change during the awaits
         status = {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller
@@ -24,6 +25,7 @@ from router.control.components import Components, inject
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.runtime_state import as_text
 from router.control.replication.data_loss import DataLoss
+from router.control.topology.slot_migration.mover import WAITING_MAX, SlotMover
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -37,16 +39,17 @@ if TYPE_CHECKING:
     from router.control.shape.reshaper import Reshaper
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.resizing.resizer import Resizer
-    from router.control.topology.slot_migration.mover import SlotMover
 
 DATA: Final = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING
 EPOCH_DIGITS_MAX: Final = 18
 LEADER_BYTES_MAX: Final = 40
 
 HELP: Final = (
-    b"MOVE <shard> <slots> [RATE <bytes>] [KEYS <count>]",
+    b"MOVE <shard> <slots> [AND <shard> <slots> ...] [RATE <bytes>] [KEYS <count>] [DRYRUN]",
     b"    Start moving slots (such as 0-5460,7000) to a shard, and return the move ID.",
     b"    RATE limits the bytes copied per second, KEYS the keys copied per step.",
+    b"    With AND, all the moves start or none, and the reply lists their IDs.",
+    b"    DRYRUN only returns the memory and disk space that they need, as JSON.",
     b"MOVES",
     b"    Return the pending and recent slot moves as JSON.",
     b"CANCEL-MOVE <id>",
@@ -93,14 +96,40 @@ HELP: Final = (
 @admin_command("SHARDIS|MOVE", arity=-4, flags=DATA)
 async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper) -> None:
     """Start moving slots (such as 0-5460,7000) to a shard, and return the move ID."""
+    is_dry = call.args[-1].upper() == b"DRYRUN"
+    words = [b"AND", *call.args[2 : len(call.args) - is_dry]]
+    plan: list[tuple[list[int], int]] = []
     try:
-        slots, pace = parse_slots(call.args[3]), parse_pace(call.args[4:])
+        while words and words[0].upper() == b"AND" and len(plan) < WAITING_MAX:
+            _, number, ranges, *words = words
+            plan.append((sorted(set(parse_slots(ranges))), int(number)))
+        pace = parse_pace(words)
     except ValueError:
         raise CommandError(SYNTAX) from None
-    shard = _integer(call.args[2])
-    await reshaper.before_placing(slots, shard, in_exec=call.in_exec)
+    for slots, shard in plan:
+        if not 0 <= shard < reshaper.shards_on_demand:
+            raise CommandError(b"ERR there is no shard %d" % shard)
+        moves.require_movable(slots)
+    if is_dry:
+        _reply_json(call.reply, asdict(await moves.assess(plan)))
+        return
+    slots, last = max(plan, key=lambda move: move[1])
+    # A single job is assessed when its turn comes, unless queueing it already changes the server.
+    decides = len(plan) > 1 or reshaper.active or last >= reshaper.shards
     # A bare slot number accepts a stall. Planners send ranges, even of one slot.
-    call.reply.integer(moves.begin(slots, shard, is_forced=call.args[3].isdigit(), **pace).id)
+    is_forced, was_busy = len(plan) == 1 and call.args[3].isdigit(), moves.is_busy
+    if decides and (refusal := (await moves.assess(plan)).refusal):
+        jobs = [moves.refuse(*move, refusal) for move in plan]
+    else:
+        await reshaper.before_placing(slots, last, in_exec=call.in_exec)
+        is_admitted = decides and not (is_forced or was_busy or moves.is_busy)
+        jobs = [moves.begin(some, to, is_forced=is_forced, **pace) for some, to in plan]
+        for job in jobs:
+            job.is_admitted = is_admitted
+    if len(jobs) > 1:
+        call.reply.array(len(jobs))
+    for job in jobs:
+        call.reply.integer(job.id)
 
 
 @admin_command("SHARDIS|MOVES", arity=2, flags=DATA)

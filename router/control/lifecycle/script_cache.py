@@ -1,7 +1,8 @@
-"""Preserves cached Lua scripts across an upgrade or a shard's removal. No data file holds them."""
+"""Preserves cached Lua scripts across an upgrade or a resize. No data file holds them."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgpack
@@ -33,10 +34,13 @@ async def collect_scripts(supervisor: Supervisor) -> bytes:
     return bytes(msgpack.packb(kept))
 
 
-async def restore_scripts(supervisor: Supervisor, encoded: bytes) -> None:
+async def restore_scripts(
+    supervisor: Supervisor, encoded: bytes, shards: Sequence[Child] = ()
+) -> None:
+    """Cache the scripts on `shards`, or on all shards."""
     if encoded and (scripts := msgpack.unpackb(encoded)):
         message: CacheScripts = {"op": "cache-scripts", "scripts": scripts}
-        if not all(await supervisor.ask(supervisor.shards, message, ASK_SECONDS_MAX)):
+        if not all(await supervisor.ask(shards or supervisor.shards, message, ASK_SECONDS_MAX)):
             logger.warning("Some cached scripts were not restored; clients will get NOSCRIPT")
 
 

@@ -35,7 +35,7 @@ from typing import Any, Final, Unpack
 from actors.ipc.listening import LISTENERS_MAX, Listener
 from actors.system.container import spare_memory
 from actors.system.disk_queue import DATA_DISK
-from actors.system.memory_advice import upgrade_bytes
+from actors.system.footprint import upgrade_bytes
 from actors.system.memory_file import memory_file
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import Acl

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from actors.system.container import spare_memory
-from actors.system.memory_advice import PROCESS_BYTES
+from actors.system.footprint import PROCESS_BYTES
 from router.common.log import logger
 from router.config import set_failed
 from router.config.sizing import default_workers

@@ -46,7 +46,6 @@ class Driver:
         self._advisor = Advisor(self._machine(), History())
 
     async def run(self) -> None:
-        self._advisor.history = History.parse(self._reshaper.history)
         while True:
             began = time.monotonic()
             if self._reshaper.active and self._reshaper.obstacle() is None:
@@ -68,7 +67,7 @@ class Driver:
         advisor, reshaper = self._advisor, self._reshaper
         if (load := await self._meter.load()) is None:
             return
-        advisor.machine = self._machine()
+        advisor.machine, advisor.history = self._machine(), History.parse(reshaper.history)
         sample, now = None, time.time()
         if advisor.wants_sample(load, now):
             sample = await self._meter.sample(TICK_MS / 1000)
@@ -85,9 +84,12 @@ class Driver:
             await asyncio.sleep(max(excess_seconds, 0) * REST_FACTOR)
             return
         if await self._regroup(advice) and reshaper.obstacle() is None:
+            earlier = reshaper.history
             advisor.begin_resize(advice.shards, now)
             await reshaper.remember(advisor.history.text())
             await reshaper.resize(advice.shards, advice.reason)
+            if reshaper.shards == load.shards and not reshaper.target:  # it was refused
+                await reshaper.remember(earlier)
         self._meter.reset()
 
     async def _regroup(self, advice: Advice) -> bool:

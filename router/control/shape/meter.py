@@ -56,6 +56,7 @@ class Meter:
             self._is_idle = False
             return None
         commands, work_us, shard_time, own_commands, own_work_us, *of_workers = rates
+        of_workers.append(sum(page.worker_connections()))
         load = Load(
             len(shards),
             commands + own_commands,

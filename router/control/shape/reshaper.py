@@ -31,6 +31,7 @@ from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import ResizeError, Resizer
 from router.control.topology.slot_migration.mover import SlotMover
 from router.shape.policy import MERGE_OUTLOOK, split_outlook
+from router.shape.trial import History
 
 CHECK_SECONDS: Final = 1.0
 WATCH_SECONDS: Final = 0.05
@@ -88,6 +89,11 @@ class Reshaper:
         """The text that the policy last passed to `remember`, even before a restart."""
         return self._mode.record.history if self._mode.record else ""
 
+    @property
+    def hold_seconds(self) -> int:
+        """How long the last merge or failed trial still delays the next split."""
+        return math.ceil(History.parse(self.history).wait_seconds(time.time()))
+
     async def remember(self, history: str) -> None:
         if self._mode.record is not None and history != self.history:
             await self._mode.change(replace(self._mode.record, history=history))
@@ -104,7 +110,7 @@ class Reshaper:
             return "DEBUG RESHAPE has set the count"
         if hindrance := self.hindrance():
             return hindrance
-        if self._target or time.monotonic() < self._retry_at:
+        if self.target or time.monotonic() < self._retry_at:
             return self._setback or "the last resize has yet to finish"
         return None
 
@@ -128,10 +134,7 @@ class Reshaper:
         problem = self.hindrance()
         self._is_resizing = True
         try:
-            added = max(count - self.shards, 0)
-            problem = problem or await self._moves.limits.shortage(added)
-            problem = problem or await self._moves.disk.shortage(added)
-            if problem:
+            if problem := problem or await self._refusal(count):
                 await self._postpone("postponed", count, problem)
             elif problem := await self._resize(count, reason):
                 await self._postpone("failed", count, problem)
@@ -154,8 +157,16 @@ class Reshaper:
     # Resizing
 
     @property
-    def _target(self) -> int:
+    def target(self) -> int:
+        """The shard count of an unfinished resize, or 0."""
         return self._mode.record.target if self._mode.record else 0
+
+    async def _refusal(self, count: int) -> str | None:
+        try:
+            await self._resizer.admit(count)
+        except ResizeError as error:
+            return str(error)
+        return self._obstacles.emergency()  # measuring takes a while
 
     async def _resize(self, count: int, reason: str) -> str:
         """Resize to `count` shards. Return what kept the resize from finishing, or ""."""
@@ -168,7 +179,7 @@ class Reshaper:
                 logger.info("shards auto: spreading the slots over %s: %s", _shards(count), reason)
             else:
                 logger.info("shards auto: %s %s into %d: %s", verb, _shards(before), count, reason)
-            if count != self._target and count != before:
+            if count != self.target and count != before:
                 self.decisions["merges" if count < before else "splits"] += 1
             self._reason = self._outlook = ""
             await self._set_mode(ModeRecord(Mode.AUTO, count, reason))
@@ -180,7 +191,7 @@ class Reshaper:
                 return str(error)
         problem = ""
         while not await resizer.wait(WATCH_SECONDS):
-            if self._target != count:
+            if self.target != count:
                 return "an operator took over"
             if problem := self._obstacles.emergency() or "":
                 await resizer.stop()
@@ -188,7 +199,7 @@ class Reshaper:
         if failure := resizer.error:
             await self._announce(self.shards)
             return problem or failure
-        if self._target == count:
+        if self.target == count:
             await self._set_mode(ModeRecord(Mode.AUTO, 0, reason))
         self._setback, self._retry_at, self._retry_seconds = "", 0.0, RETRY_SECONDS
         self._attempts, self._failure, self._blocked_merge_at = 0, "", -math.inf
@@ -218,7 +229,7 @@ class Reshaper:
         self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
         if count < self.shards:
             self._blocked_merge_at = time.monotonic()
-        if self._target and not self._obstacles.emergency():
+        if self.target and not self._obstacles.emergency():
             self._attempts += 1
             if self._attempts >= ATTEMPTS_MAX:
                 await self._abandon(count, problem)
@@ -269,6 +280,9 @@ class Reshaper:
         if auto:
             self._config.derived["shards"] = AUTO
             self._forced_until = self._retry_at = 0.0
+            if self.hold_seconds:
+                self.explain("", "")
+                await self.remember("")
         if auto and not self.active:
             logger.info("shards auto is on")
             await self._set_mode(ModeRecord(Mode.AUTO))
@@ -358,19 +372,20 @@ class Reshaper:
         reason, outlook = self.texts()
         obstacle = (self.obstacle() or "") if self.active else ""
         is_replica = self._obstacles.replication.primary is not None
-        if obstacle and not (self._is_resizing or self._target or is_replica):
+        if obstacle and not (self._is_resizing or self.target or is_replica):
             outlook = f"{outlook.rstrip('.')}. Changes are on hold: {obstacle}"
         is_stuck = time.monotonic() < self._blocked_merge_at + 2 * RETRY_SECONDS_MAX
         return {
             "mode": str(self._mode.current),
             "max": self.shards_max,
             "on_demand": self.shards_on_demand,
-            "target": self._target or self._resizer.wanted,
-            "resizing": int(self._is_resizing or bool(self._target)),
+            "target": self.target or self._resizer.wanted,
+            "resizing": int(self._is_resizing or bool(self.target)),
             "reason": reason,
             "outlook": outlook,
             "stuck": int(self.active and is_stuck),
             "failure": self._failure if self.active else "",
+            "hold_seconds": self.hold_seconds if self.active else 0,
             "ticks": self.ticks,
             "obstacle": obstacle,
             **{name: self.decisions[name] for name in DECISIONS},

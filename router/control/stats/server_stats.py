@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections import deque
 from collections.abc import Callable
@@ -10,6 +11,9 @@ from functools import partial
 from typing import Any, Final
 
 from actors.ipc.boot import REPLICATOR
+from actors.system.container import STATED
+from actors.system.footprint import DASHBOARD_BYTES
+from actors.system.process_stats import resident_bytes
 from protocol.commands import CommandTable
 from protocol.histogram import Histograms
 from router.config import Config
@@ -62,6 +66,7 @@ class ServerStats:
         self.replicator_ledgers = Ledgers()
         self.samples = Samples(fanout.ask, self.supervisor.plan.status_board.counts)
         self.resident = ResidentMemory()
+        STATED.usage = lambda: self._resident_bytes(config)
         self.peak_memory = 0
         self.functions = 0, 0  # the last known numbers of libraries and functions
         self.denials = Denials()  # ACL denials of aliased commands
@@ -70,6 +75,12 @@ class ServerStats:
         self.monitor = Monitor(self.supervisor.plan.page.next_slow_id)
         self.monitor.apply({name: config[name] for name in DIRECTIVES})
         self.histograms = Histograms(len(table))
+
+    def _resident_bytes(self, config: Config) -> int:
+        """Return the whole server's memory, with an allowance for the dashboard."""
+        pids = os.getpid(), *(child.pid for child in self.supervisor.everyone)
+        processes = ({"pid": pid, "rss": resident_bytes(pid)} for pid in pids)
+        return self.resident.total(processes) + DASHBOARD_BYTES * bool(config["dashboard-port"])
 
     async def replicator_stats(self, needed: Freshness) -> list[Any]:
         """Return the replication process's stats as [WorkerStats], or [] if it never ran.

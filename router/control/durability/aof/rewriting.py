@@ -26,6 +26,7 @@ import os
 import shutil
 import signal
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -74,7 +75,9 @@ DELAY_MINUTES_MAX: Final = 60
 START_SECONDS_MAX: Final = 30.0
 """How long to wait for a scheduled rewrite to start. Once started, it may take any time."""
 MOVED_SHARE_MIN: Final = 1 / 16
-"""Slot moves cause a rewrite only once this share of the data has moved."""
+MOVED_BYTES_MIN: Final = 16 << 20
+"""Slot moves cause a rewrite only once this much of the data has moved."""
+POLL_SECONDS: Final = 0.05
 MOVED_FREE_SHARE: Final = 1 / 2
 """The share of the free memory that a restart may need for keys that have moved."""
 BACKUPS: Final = "backups"
@@ -120,7 +123,7 @@ class Rewriter:
         self._has_stale_aof = False  # an old AOF may still need its own copy of the slot map
         self._switched = 0  # incremented to invalidate a running rewrite
         self._wait_until = 0.0
-        self._moved_bytes = 0  # of keys that are still in their previous shard's AOF
+        self.moved_bytes: Counter[int] = Counter()  # by the shard whose AOF still has those keys
 
     def settle(self) -> bool:
         """Prepare the AOF at startup, and return whether to load it.
@@ -353,7 +356,7 @@ class Rewriter:
     ) -> None:
         """Wait for the shards' new AOF base files, commit them, and record the rewrite's result."""
         began = self.started or time.monotonic()
-        moved_bytes = self._moved_bytes
+        moved_bytes = self.moved_bytes.copy()
         counts = False  # whether some shards may have committed the new base
         try:
             outcomes = await self.barrier.ask_all({"op": "saved"})
@@ -390,7 +393,7 @@ class Rewriter:
                 "%s. Backups cannot be restored to a time before this slot migration", error
             )
         logger.info("Background AOF rewrite finished successfully")
-        self._moved_bytes -= moved_bytes
+        self.moved_bytes -= moved_bytes
         if switched == self._switched:
             self.has_base = True
             self.is_whole.set()
@@ -656,26 +659,41 @@ class Rewriter:
         with contextlib.suppress(SaveError):
             await self._begin()
 
-    async def count_moved(self, size: int) -> None:
-        """Note that `size` bytes of keys have changed shards, and start a rewrite if necessary."""
-        self._moved_bytes += size
+    async def count_moved(self, shard: int, size: int) -> None:
+        """Note that `size` bytes of keys have left `shard`, and start a rewrite if necessary."""
+        self.moved_bytes[shard] += size
         if not self.in_background and self._outgrows_memory():
             await self._begin_unless_outdated((self._switched, self.rewrites))
 
-    def has_room_to_move(self, size: int) -> bool:
-        """Whether a restart would still fit in memory after `size` more bytes change shards."""
-        if not self.is_on or (self._config["auto-aof-rewrite-percentage"] and not self.failures):
-            return True  # count_moved starts a rewrite in time
-        used = self._supervisor.plan.page.total("used_memory")
-        stale = min(self._moved_bytes + size, used * (len(self._supervisor.shards) - 1))
-        return not self._moved_bytes or stale <= free_memory_bytes() * MOVED_FREE_SHARE
+    async def drop_moved(self, is_wanted: Callable[[], bool]) -> None:
+        """Rewrite the AOF if many keys have moved, and wait for that while `is_wanted()`."""
+        while self._is_automatic and not self.failures and is_wanted():
+            staying = (one.index for one in self._supervisor.shards if not one.leaving)
+            if sum(self.moved_bytes[one] for one in staying) <= max(self._few, MOVED_BYTES_MIN):
+                return
+            self.scheduled |= not self.in_background
+            await asyncio.sleep(POLL_SECONDS)
+
+    def stale_after(self, size: int) -> int:
+        """Return the bytes that a restart would load twice, once `size` more have moved."""
+        if not self.is_on or (self._is_automatic and not self.failures):
+            return 0
+        most = self._supervisor.plan.page.total("used_memory") * (len(self._supervisor.shards) - 1)
+        return min(self.moved_bytes.total() + size, max(most, size))
+
+    @property
+    def _is_automatic(self) -> bool:
+        return self.is_on and bool(self._config["auto-aof-rewrite-percentage"])
+
+    @property
+    def _few(self) -> float:
+        return self._supervisor.plan.page.total("used_memory") * MOVED_SHARE_MIN
 
     def _outgrows_memory(self) -> bool:
         """Whether a restart could soon run out of memory, as it loads moved keys on both shards."""
-        if not (self._moved_bytes and self.is_on and self._config["auto-aof-rewrite-percentage"]):
+        if not ((moved := self.moved_bytes.total()) and self._is_automatic):
             return False
-        least = self._supervisor.plan.page.total("used_memory") * MOVED_SHARE_MIN
-        is_due = self._moved_bytes > max(least, free_memory_bytes() * MOVED_FREE_SHARE)
+        is_due = moved > max(self._few, free_memory_bytes() * MOVED_FREE_SHARE)
         if not is_due or time.monotonic() < self._wait_until:
             return False
         logger.info("Starting automatic rewriting of AOF to drop the keys that have moved")

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
+from actors.system.footprint import snapshot_disk_bytes
 from persistence.files import merged_copy, superseded
 from persistence.files.durable import sync_directory
 from persistence.files.layout import LayoutError, Manifest, read_manifest
@@ -43,14 +44,6 @@ from router.control.supervisor.supervisor import Supervisor
 DIRECTIVE: Final = "rdb-merged-copy"
 RETRY_SECONDS: Final = 5
 RETRY_SECONDS_MAX: Final = 300
-SPARE_BYTES_MAX: Final = 64 << 20
-"""The disk space that a merge leaves free for the AOF and the server log."""
-OVERLAP_SPACE: Final = 3
-"""A merge overlaps with the save only if the free disk space is this multiple of the used memory.
-
-That leaves room for the shards' files, the merged copy and another snapshot, until the old files
-are freed.
-"""
 INTERRUPTED: Final = "interrupted"
 
 
@@ -128,7 +121,8 @@ class CopyKeeper:
                 await asyncio.sleep(POLL_SECONDS * 2)
             memory = self._supervisor.plan.page.total("used_memory")
             usage = await DATA_DISK.run(shutil.disk_usage, directory)
-            if usage.free >= OVERLAP_SPACE * memory + SPARE_BYTES_MAX:
+            # The shards' files are still growing, so their size is estimated from the memory.
+            if usage.free >= memory + snapshot_disk_bytes(memory):
                 replaced = [directory / name, *(path.with_name(name) for path in paths)]
                 await job.start(self._supervisor.plan, paths, growing=True, replaced=replaced)
                 self._job = job
@@ -298,6 +292,6 @@ def _require_space(target: Path, sources: Sequence[Path]) -> None:
     """
     size = total_bytes(sources)
     freed = target.stat().st_size if target.is_file() else 0
-    needed = size + max(0, size - freed) + min(size, SPARE_BYTES_MAX)
+    needed = snapshot_disk_bytes(size, freed)
     if (free := shutil.disk_usage(target.parent).free) < needed:
         raise OSError(errno.ENOSPC, f"not enough disk space ({free} bytes free, {needed} needed)")

@@ -12,8 +12,8 @@ To remove a shard:
 2. Commit a slot map without it, and notify all processes.
 3. Stop it.
 
-A slot that cannot move within the limits (../slot_migration/limits.py) stays where it is. If it is
-on a departing shard, the resize fails before any slot has moved.
+Before either, `Resizer.admit` refuses a plan that does not fit (../slot_migration/limits.py).
+A slot that would stall its shard stays where it is, so that shard cannot be removed.
 
 A crash at any step is safe, because a shard has no keys when it enters or leaves the map.
 
@@ -36,7 +36,6 @@ from functools import partial
 from typing import Any, Final, Literal, TypeVar
 
 from actors.ipc.messages import HandoverStep
-from actors.system.container import spare_memory
 from actors.system.disk_queue import DATA_DISK
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
@@ -49,18 +48,15 @@ from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
-from router.control.lifecycle.script_cache import pass_on_scripts
+from router.control.lifecycle.script_cache import collect_scripts, pass_on_scripts, restore_scripts
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.ownership import Step
-from router.control.topology.retry import Again, Lost, MoveError, Refused
+from router.control.topology.retry import Again, MoveError, Refused
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
-from router.control.topology.slot_migration.limits import (
-    NEW_SHARD_BYTES,
-    NO_FREE_MEMORY,
-)
+from router.control.topology.slot_migration.limits import Moves
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import PauseBudget
@@ -187,8 +183,25 @@ class Resizer:
             "moves": [job.id for job in self._jobs],
         }
 
+    async def admit(self, count: int) -> None:
+        """Raise ResizeError unless a resize to `count` shards fits. Changes nothing. O(keys)"""
+        try:
+            refusal = (await self._moves.assess(await self._plan(count), count)).refusal
+        except MoveError as error:
+            raise ResizeError(str(error)) from None
+        if refusal:
+            self._moves.problem = refusal
+            raise ResizeError(refusal)
+
+    async def _plan(self, count: int) -> Moves:
+        loads = mixed_loads(await self._moves.keys())
+        weights = [float(one < count) for one in range(max(len(self._supervisor.shards), count))]
+        striped = is_cluster_node(self._config.values)
+        plan = make_plan(self._moves.owners, loads, weights, striped=striped)
+        return [(slots, to) for slots, _, to in plan.moves]
+
     async def resize(self, count: int, *, is_automatic: bool = False) -> None:
-        """Begin changing the number of shards to `count`. Raises ResizeError.
+        """Begin changing the number of shards to `count`, after `admit`. Raises ResizeError.
 
         Return once any new shards have started. Moving slots and removing shards go on in the
         background. `is_automatic` marks a resize that the server chose itself. It keeps client
@@ -219,9 +232,6 @@ class Resizer:
         shards = self._supervisor.shards
         try:
             while len(shards) < count:
-                if spare_memory() < NEW_SHARD_BYTES:
-                    raise Refused(NO_FREE_MEMORY)
-                await self._moves.disk.require_shard()
                 await self._add()
         except (ListenError, MoveError, OSError, SaveError, StartError) as error:
             self._set_count(len(shards))
@@ -275,6 +285,9 @@ class Resizer:
                 else:
                     await supervisor.end_shard()
                     await self._members.remove(supervisor.plan)
+            # A shard port cannot fetch a script from other shards. SCRIPT LOAD now includes it.
+            if has_shard_ports(self._config.values):
+                await restore_scripts(supervisor, await collect_scripts(supervisor), [shard])
         logger.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> Step:
@@ -344,6 +357,7 @@ class Resizer:
             shard.leaving = False
         self._set_count(len(shards))
         follow_process_count(self._config, self._supervisor)
+        await self._moves.rewrite_aof(lambda: not self._ended.is_set())
 
     async def _rest(self, seconds: float) -> None:
         """Sleep for `seconds`. Raise ResizeCancelled as soon as `stop` has been called."""
@@ -358,15 +372,11 @@ class Resizer:
 
         Return True if all slots are now on those shards. Raises ResizeCancelled, MoveError.
         """
-        shards = len(self._supervisor.shards)
-        await self._take_inventory(count)
-        loads = mixed_loads(await self._moves.keys())
-        weights = [float(shard < count) for shard in range(shards)]
-        plan = make_plan(
-            self._moves.owners, loads, weights, striped=is_cluster_node(self._config.values)
-        )
-        self._jobs = [self._moves.begin(slots, to) for slots, _, to in plan.moves]
+        moves = await self._plan(count)
+        await self._rest(0)
+        self._jobs = [self._moves.begin(slots, to) for slots, to in moves]
         for job in self._jobs:
+            job.is_admitted = True
             job.budget, job.is_automatic = self._budget, self._budget is not None
         while any(job.is_under_way for job in self._jobs):
             await self._rest(LOOK_SECONDS)
@@ -378,17 +388,6 @@ class Resizer:
             if job.is_refused and not is_harmless:
                 raise Refused(job.error)
         return all(owner < count for owner in owners)
-
-    async def _take_inventory(self, count: int) -> None:
-        """Raise Refused if a slot cannot leave one of the shards beyond the first `count`."""
-        owners = self._moves.owners
-        for shard in self._supervisor.shards[count:]:
-            if slots := [slot for slot, owner in enumerate(owners) if owner == shard.index]:
-                with contextlib.suppress(Lost):  # each batch is measured again
-                    await self._moves.limits.require_all(
-                        shard, slots, is_automatic=self._budget is not None
-                    )
-        await self._rest(0)
 
     async def _prepare_exit(self, shard: Child) -> Step:
         """Prepare to remove a shard that has no slots, and return a function that detaches it.
@@ -427,6 +426,7 @@ class Resizer:
             self._recovery.shards = number
             await self._before_exit(shard)
             self._saver.unsaved.forget(shard)
+            self._rewriter.moved_bytes.pop(number, None)
             await supervisor.end_shard()
             await self._members.remove(supervisor.plan)
             del self._chosen[:1]

@@ -14,8 +14,7 @@ from actors.ipc.passage import PLACES
 from protocol.knobs import knob
 from router.control.supervisor.child import Child
 from router.control.topology.retry import Again, Immovable, Lost, MoveError, Refused, ask
-from router.control.topology.slot_migration.disk_space import NO_ROOM_FOR_AOF
-from router.control.topology.slot_migration.limits import NO_FREE_MEMORY, too_slow
+from router.control.topology.slot_migration.limits import too_slow
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
@@ -110,8 +109,6 @@ class Copier:
             while job.state == "moving":
                 # Sleep before each step, as changes would pile up in a sleep after the last one.
                 await self._pace(job)
-                if job.is_short_of_memory:
-                    raise Lost(NO_FREE_MEMORY)
                 began = time.monotonic()
                 size = job.step_bytes if rests and not hurries else 0
                 found = await ask(giver, {"op": "slots-read", "place": next(places), "bytes": size})
@@ -122,8 +119,8 @@ class Copier:
                 if found["void"]:
                     raise Lost(EMPTIED)
                 if found["bytes"]:
-                    if job.is_short_of_disk:
-                        raise Refused(NO_ROOM_FOR_AOF)
+                    if job.shortage:
+                        raise Refused(job.shortage)
                     self._charge(job, found["bytes"])
                     kept = asyncio.ensure_future(self._keep(job, taker, found))
                 left, hurries = found["left"], found["hurries"]

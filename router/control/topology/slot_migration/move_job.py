@@ -31,8 +31,9 @@ class Job:
     is_forced: bool = False  # an operator named this one slot, and so accepts a long pause
     immovable: dict[int, str] = field(default_factory=dict)  # slots that stay, and why
     is_refused: bool = False  # it failed because of a limit
-    is_short_of_memory: bool = False  # the running copy must be aborted
-    is_short_of_disk: bool = False  # likewise
+    is_admitted: bool = False  # its whole plan was found to fit
+    pinned: int = 0  # bytes of collections copied so far, beyond the target's holes
+    shortage: str = ""  # why the running copy must be aborted
     copied_until: float = 0.0  # loop time until which the rate limit is used up
     keys: int = 0  # keys copied so far
     bytes: int = 0

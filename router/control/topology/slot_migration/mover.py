@@ -17,7 +17,7 @@ After a crash, the slot map decides. Before the commit, the source still owns th
 target's copies are deleted. No save or AOF rewrite runs during a move, because it would contain the
 keys twice or not at all.
 
-limits.py cuts each batch to the memory that is available, and finds the slots that cannot move.
+limits.py decides whether a plan fits before its first batch, and sizes the batches.
 
 The shards' side is in shards/migration/moving.
 """
@@ -30,12 +30,12 @@ import time
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
 
-from actors.ipc.messages import CountKeys, LeaveSlots, MeasureSlots
+from actors.ipc.messages import CountKeys, LeaveSlots
 from protocol.knobs import knob
 from protocol.slots import SLOTS
 from router.common.log import logger
@@ -58,15 +58,13 @@ from router.control.topology.retry import (
 )
 from router.control.topology.slot_migration.copier import Copier, Outrun
 from router.control.topology.slot_migration.cutover import Cutover
-from router.control.topology.slot_migration.disk_space import DiskSpace
 from router.control.topology.slot_migration.limits import (
     ELEMENT_BYTES_MAX,
-    NO_LIMIT,
-    NO_ROOM_TO_RESTART,
     SMALL_SHARD_BYTES,
     Limits,
-    SlotSize,
-    watch_memory,
+    Moves,
+    Verdict,
+    measure,
 )
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import SlotPauses
@@ -116,8 +114,7 @@ class SlotMover:
         self.ownership = Ownership(*core, self._place, self.holds, self._on_owners)
         self._copier = Copier(self.holds)
         self._cutover = Cutover(*core, self.holds, self._copier, self.ownership)
-        self.limits = Limits(*core)
-        self.disk = DiskSpace(self._config, self._supervisor, self._place)
+        self.limits = Limits(*core, self._place, self._rewriter)
         self.problem = ""  # why the latest moves or resize stopped short, for INFO
         self._count = 0
 
@@ -139,21 +136,13 @@ class SlotMover:
         """Measure the bytes of each slot's keys, in short steps. Raises MoveError. O(keys)"""
         owners, found = self.owners, [0] * SLOTS
 
-        async def measure(shard: Child) -> None:
+        async def add(shard: Child) -> None:
             slots = [slot for slot, owner in enumerate(owners) if owner == shard.index]
-            request = MeasureSlots(
-                op="slots-measure",
-                slots=slots,
-                bytes=NO_LIMIT,
-                largest=NO_LIMIT,
-                streams=True,
-                pieces=False,
-            )
-            for slot, sizes in zip(slots, await ask(shard, request), strict=True):
-                found[slot] = SlotSize(*sizes).total
+            for slot, size in zip(slots, await measure(shard, slots, pieces=False), strict=True):
+                found[slot] = size.total
 
         try:
-            await asyncio.gather(*(measure(one) for one in self._supervisor.shards if one.joined))
+            await asyncio.gather(*(add(one) for one in self._supervisor.shards if one.joined))
         except Lost as reason:
             raise MoveError(str(reason)) from None
         return found
@@ -166,6 +155,27 @@ class SlotMover:
         request: CountKeys = {"op": "slots-count", "database": database}
         answers = await self._supervisor.ask(shards, request, ASK_SECONDS_MAX)
         return [array("I", answer) for answer in answers if answer is not None]
+
+    async def assess(self, moves: Moves, count: int = 0) -> Verdict:
+        """Decide whether `moves` fit, without changing anything. Raises MoveError. O(keys)
+
+        `count` is the number of shards afterwards; by default, as many as the moves need.
+        """
+        count = count or max([len(self._supervisor.shards), *(to + 1 for _, to in moves)])
+        return await insist(lambda: self.limits.assess(list(self.owners), moves, count))
+
+    def refuse(self, slots: Iterable[int], target: int, reason: str) -> Job:
+        """Record a move whose plan does not fit, as a job that has failed."""
+        job = self._new_job(sorted(set(slots)), target)
+        job.state, job.is_refused = "failed", True
+        job.error = self.problem = reason
+        job.has_ended.set()
+        return job
+
+    async def rewrite_aof(self, is_wanted: Callable[[], bool]) -> None:
+        """End a plan by dropping the moved keys from their old AOFs. Waits while `is_wanted()`."""
+        if self._rewriter is not None:
+            await self._rewriter.drop_moved(is_wanted)
 
     def begin(
         self,
@@ -190,20 +200,24 @@ class SlotMover:
         self.require_movable(wanted)
         if len(self._waiting) >= WAITING_MAX:
             raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
+        job = self._new_job(wanted, target)
+        job.bytes_per_second, job.keys_at_once = bytes_per_second, keys_at_once
+        job.is_forced = is_forced
+        self._waiting.append(job)
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._run())
+        return job
+
+    def _new_job(self, wanted: list[int], target: int) -> Job:
         owners = self.owners
         in_place = [slot for slot in wanted if owners[slot] == target]
         wanted = [slot for slot in wanted if owners[slot] != target]
         self._count += 1
         job = Job(self._count, wanted, target, len(wanted), in_place=in_place)
-        job.bytes_per_second, job.keys_at_once = bytes_per_second, keys_at_once
-        job.is_forced = is_forced
         ended = [job for job in self.jobs if job.has_ended.is_set()]
         for old in ended[: max(len(self.jobs) + 1 - JOBS_KEPT, 0)]:
             self.jobs.remove(old)
         self.jobs.append(job)
-        self._waiting.append(job)
-        if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._run())
         return job
 
     def require_movable(self, slots: Sequence[int]) -> None:
@@ -220,10 +234,11 @@ class SlotMover:
     async def bring(self, slots: Sequence[int], target: int, *, is_automatic: bool = False) -> None:
         """Move these slots to a shard, and wait until they arrive.
 
+        The caller of an automatic move must have assessed its plan.
         Raises MoveError, which is Immovable if all the other slots have moved.
         """
         job = self.begin(slots, target, is_forced=len(slots) == 1 and not is_automatic)
-        job.is_automatic = is_automatic
+        job.is_automatic = job.is_admitted = is_automatic
         await job.has_ended.wait()
         if job.only_left_slots:
             raise Immovable(job.slots, job.error)
@@ -261,8 +276,7 @@ class SlotMover:
             await asyncio.wait([self._task])
 
     async def _run(self) -> None:
-        self.limits.begin()
-        problem, was_refused = "", False
+        problem = ""
         while self._waiting:
             job = self._waiting.popleft()
             if job.state == "waiting":
@@ -285,8 +299,6 @@ class SlotMover:
                 job.slots = self._left(job)  # a batch may have finished during cancellation
                 if not job.is_optional:
                     self.problem = problem = job.error or problem
-                was_refused |= job.is_refused and not job.only_left_slots
-            self.limits.end(was_refused=was_refused)
             job.has_ended.set()
             if job.state == "done":
                 logger.info(
@@ -310,10 +322,16 @@ class SlotMover:
 
     async def _move(self, job: Job) -> None:
         slots_max = self._slots_max
+        if len(job.slots) > 1 and not (job.is_admitted or job.is_optional):  # else it is one batch
+            if refusal := (await self.assess([(job.slots, job.target)])).refusal:
+                raise Refused(refusal)
+            job.is_admitted = True
         while job.state == "moving":
             owners = self.owners
             job.slots = self._left(job)
             if not job.slots:
+                if not (job.is_automatic or job.is_optional):
+                    await self.rewrite_aof(lambda: job.is_under_way and not self._waiting)
                 job.state = "done"
                 return
             movable = [slot for slot in job.slots if slot not in job.immovable]
@@ -361,10 +379,10 @@ class SlotMover:
         taker = self._supervisor.shards[job.target]
 
         async def attempt_optional() -> None:
-            if not await self.limits.fit_optional(job, giver, taker, slots):  # all or nothing
+            count, _ = await self.limits.fit(job, giver, taker, slots)
+            if count < len(slots):  # all or nothing
                 job.state = "cancelled"
                 return
-            await self.disk.require(0)
             await self.holds.require_short_handover(slots, giver)
             async with self._scheduler.run(Operation.MOVE_SLOTS):
                 await self._try(job, source, slots)
@@ -374,18 +392,14 @@ class SlotMover:
                 if job.state != "moving":
                     return
                 count, size = await self.limits.fit(job, giver, taker, slots)
-                if size:
-                    await self.disk.require(size)
-                    if self._rewriter is not None and not self._rewriter.has_room_to_move(size):
-                        raise Refused(NO_ROOM_TO_RESTART)
-                job.is_short_of_memory = job.is_short_of_disk = False
+                job.shortage = ""
                 await self._try(job, source, slots[:count])
-            if self.owners[slots[0]] != source and self.limits.moved(giver, size):
+            if self.owners[slots[0]] != source and self.limits.moved(giver, taker, size.total):
                 with contextlib.suppress(Lost):  # wait until the source has freed the moved keys
                     await ask(giver, {"op": "slots-size", "slots": slots[:count]})
-                    await self.limits.reclaim(job, giver)
+                    await self.limits.reclaim(job, giver, size)
             if self.owners[slots[0]] != source and self._rewriter is not None:
-                await self._rewriter.count_moved(size)
+                await self._rewriter.count_moved(source, size.total)
 
         probe = asyncio.ensure_future(self._probe(job, (giver, taker)))
         try:
@@ -415,7 +429,7 @@ class SlotMover:
                         job.early_wait = max(job.early_wait, clock() - began)
                 await asyncio.sleep(PROBE_SECONDS)
 
-        await asyncio.gather(watch_memory(job), self.disk.watch(job), *map(time_reply, shards))
+        await asyncio.gather(self.limits.watch(job), *map(time_reply, shards))
 
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
         """Make the moved keys count towards maxmemory on shard `taker` instead of `giver`.

@@ -99,7 +99,7 @@ class Rebalancing:
         self._moved = 0  # slots moved at the last check
         self._pinned: dict[int, float] = {}  # until when, by slot
         self._sizes: list[int] = []  # of the slots, in bytes
-        self._measured_at = 0.0
+        self._measured_at = self._retry_at = 0.0
 
     async def run(self) -> None:
         """Periodically compare the shards' loads, and move slots if needed. Runs forever."""
@@ -109,12 +109,15 @@ class Rebalancing:
             measure = self._config["auto-rebalance"]
             if measure == "no" or self._moves.is_busy or not self._all_are_up():
                 self._hysteresis.forget()
+                self._moved = 0
                 continue
             try:
-                await self.look(measure, time.monotonic())
+                if (now := time.monotonic()) >= self._retry_at:
+                    await self.look(measure, now)
             except MoveError as error:
                 logger.warning("Automatic rebalancing failed: %s", error)
                 self._hysteresis.forget()
+                self._moved = 0
 
     def _all_are_up(self) -> bool:
         """Whether all shards are healthy, and none is being added or removed."""
@@ -152,6 +155,7 @@ class Rebalancing:
         if bool(found) != bool(self._moved):
             text = "Rebalancing %s: the most loaded shard is %.0f%% over its share of %s"
             logger.info(text, "started" if found else "finished", skew * 100, measure)
+            await self._moves.rewrite_aof(lambda: not found)
         self._moved = found
         if not found and self._hysteresis.is_active:  # no move would help
             self._hysteresis.forget()
@@ -165,6 +169,13 @@ class Rebalancing:
             return 0
         weights = [1.0] * len(self._supervisor.shards)
         plan = make_plan(self._moves.owners, loads, weights, pinned=self._pinned)
+        if plan.is_futile(self._config["auto-rebalance-threshold"] / 100 * LEFT):
+            return 0
+        if not self._moved:  # the first step
+            verdict = await self._moves.assess([(slots, to) for slots, _, to in plan.moves])
+            if verdict.refusal:
+                self._moves.problem, self._retry_at = verdict.refusal, now + MEASURED_SECONDS
+                raise MoveError(verdict.refusal)
         for slots, _, target in plan.moves:
             some = [
                 slot for slot in last_of(slots, loads) if not self._moves.ownership.is_open(slot)

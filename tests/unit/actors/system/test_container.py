@@ -108,3 +108,20 @@ def test_free_memory_includes_the_page_cache(tmp_path: Path, contents: dict[str,
     places = files(tmp_path, {**contents, "much": "MemAvailable: 9 kB", "none": "MemAvailable: 0"})
     assert free_memory_bytes(*places, tmp_path / "much") == 400
     assert free_memory_bytes(*places, tmp_path / "none") == 0
+
+
+@pytest.mark.parametrize(
+    "contents",
+    [
+        {"membership": "0::/", "sys/memory.high": "1000", "sys/memory.current": "600"},
+        {
+            "membership": "4:memory:/task/one",
+            "sys/memory/memory.limit_in_bytes": str(1 << 62),
+            "sys/memory/memory.stat": "hierarchical_memory_limit 1000",
+            "sys/memory/memory.usage_in_bytes": "600",
+        },
+    ],
+)
+def test_soft_and_inherited_limits_count(tmp_path: Path, contents: dict[str, str]) -> None:
+    places = files(tmp_path, contents)
+    assert (memory_bytes(*places), free_memory_bytes(*places)) == (1000, 400)

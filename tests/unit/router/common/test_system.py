@@ -93,3 +93,10 @@ def test_a_container_without_room_for_data_is_not_advised_maxmemory_0(tmp_path, 
     limited = machine(tmp_path, **BAD["memory-limit"])
     ((_, text),) = warnings(config.values, limited)
     assert "Provide more memory, or use fewer io-workers and shards" in text
+
+
+def test_the_advice_counts_a_stated_limit_and_the_backlog(tmp_path, config):
+    config.values.update({"shards": 1, "io-workers": 1})
+    config.load("memory-limit 256mb\nrepl-backlog-size 64mb\nmaxmemory 79mb")
+    ((_, text),) = warnings(config.values, machine(tmp_path))
+    assert "at most 12mb" in text

@@ -90,6 +90,36 @@ def test_a_failed_trial_is_undone_and_remembered_across_restarts():
     assert (len(server.changes), server.samples) == (2, SPLIT_TICKS + 1)
 
 
+@pytest.mark.parametrize(
+    "later",
+    [
+        replace(COSTLIER, clients=50),
+        replace(COSTLIER, reads=1e6, output_bytes=1e8),
+        Load(commands=30_000, work=0.03, shard_time=0.3, worker_time=0.5),
+    ],
+)
+def test_a_trial_across_two_loads_has_no_verdict(later):
+    server = Server()
+    server.run(100, BUSY, later)
+    assert (server.shards, server.advisor.history) == (11, History())
+
+
+@pytest.mark.parametrize("change", [{"clients": 256}, {"commands": 3e6}, {"input_bytes": 1e8}])
+def test_a_failed_trial_does_not_delay_another_load(change):
+    server = Server()
+    server.run(100, BUSY, COSTLIER)
+    server.restart()
+    server.run(SPLIT_TICKS, replace(BUSY, **change))
+    assert [count for _, count in server.changes] == [11, 1, 11]
+
+
+def test_two_loads_that_both_fail_their_trials_do_not_flap():
+    server = Server()
+    for clients in [16, 256] * 30:
+        server.run(60, replace(BUSY, clients=clients), replace(COSTLIER, clients=clients))
+    assert len(server.changes) == 6
+
+
 def test_a_trial_waits_for_load():
     server = Server()
     server.run(SPLIT_TICKS, BUSY)

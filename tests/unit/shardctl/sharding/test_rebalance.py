@@ -167,6 +167,7 @@ def test_the_plan_is_reported(
     monkeypatch.setattr(rebalance, "take_status", lambda client: status)
     monkeypatch.setattr(rebalance, "is_node", lambda client: False)
     monkeypatch.setattr(rebalance, "take_loads", lambda client, by: loads)
+    monkeypatch.setattr(rebalance, "take_verdict", lambda client, plan: {})
     assert shown in CliRunner().invoke(rebalance.rebalance, ["--dry-run", *options]).output
 
 
@@ -183,9 +184,25 @@ def test_planning_waits_for_earlier_moves(monkeypatch: pytest.MonkeyPatch) -> No
 
     def take_plan(*_: object) -> Any:
         assert not states
-        return make_plan([0], [1.0], [1.0])
+        return make_plan([0], [1.0], [1.0]), {}
 
     monkeypatch.setattr("shardctl.sharding.move.jobs", lambda _: [job | {"state": states.pop()}])
     monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
     monkeypatch.setattr(rebalance, "take_plan", take_plan)
     assert CliRunner().invoke(rebalance.rebalance, ["--yes"]).exit_code == 0
+
+
+def test_a_hot_key_is_explained_instead_of_moving_everything_else() -> None:
+    plan = make_plan([0] * 8192 + [1] * 8192, [500_000.0] + [1.0] * (SLOTS - 1), [1.0, 1.0])
+    assert plan.moves
+    rebalance._apply_threshold(plan, [1.0, 1.0], 0.05)
+    assert "Slot 0 alone has 97%" in rebalance.summary(plan, {}, "operations")
+
+
+def test_operations_are_counted_only_while_sampling(monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = "slot_0:ops_per_sec=99.0,ops={}\r\nslot_1:ops_per_sec=1.0,ops={}\r\n"
+    replies = [lines.format(5030.0, 30.0), lines.format(5000.0, 0.0)]
+    monkeypatch.setattr(rebalance, "SAMPLED_SECONDS", 0.001)
+    client: Any = SimpleNamespace(call=lambda *_: replies.pop())
+    old, new, *_ = rebalance.take_loads(client, "operations")
+    assert old == new > 0

@@ -15,7 +15,7 @@ WHOLE_ROUND_US = 10_000_000
 """A time budget that is enough to scan all keys. The scan stops after one full pass."""
 
 
-LINE = re.compile(rb"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+)\r\n")
+LINE = re.compile(rb"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+),ops=[\d.]+\r\n")
 
 
 def slot_figures(survey: Survey) -> list[tuple[int, int, int, float]]:

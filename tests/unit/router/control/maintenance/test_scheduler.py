@@ -158,14 +158,14 @@ def components(scheduler, monkeypatch):
     rewriter = Rewriter(*first, saver, Mock(), MagicMock())
     moves = SlotMover(*first, Mock())
     moves.ownership.map_is_kept = True
-    monkeypatch.setattr(moves.limits, "fit", AsyncMock(return_value=(1, 0)))
+    monkeypatch.setattr(moves.limits, "fit", AsyncMock(return_value=(1, Mock(total=0))))
     monkeypatch.setattr(moves, "_copier", AsyncMock())
     for module in ("mover", "cutover"):
         name = f"router.control.topology.slot_migration.{module}.ask"
         monkeypatch.setattr(name, AsyncMock(return_value=0))
     shard.link.notify = Mock()
     restarts = Restarts(*first, saver, rewriter, moves, None)
-    fields = dict.fromkeys(Configurator.__dataclass_fields__, Mock())
+    fields = dict.fromkeys(Configurator.__dataclass_fields__, Mock(wanted=1))
     return SimpleNamespace(
         shard=shard,
         saver=saver,

@@ -445,7 +445,7 @@ def test_moved_keys_are_dropped_before_a_restart_would_lack_memory(
 
     async def scenario() -> None:
         for rewrites in expected:
-            await shards.rewriter.count_moved(100)
+            await shards.rewriter.count_moved(0, 100)
             async with shards.scheduler.run(Operation.MOVE_SLOTS):
                 assert shards.rewriter.rewrites == rewrites
 
@@ -467,11 +467,11 @@ def test_keys_stop_moving_if_no_rewrite_will_drop_them(
     rewriter._supervisor.plan.page.total.return_value = used
 
     async def scenario() -> None:
-        await rewriter.count_moved(100)
-        assert rewriter.has_room_to_move(50)
-        assert rewriter.has_room_to_move(51) == has_room
+        await rewriter.count_moved(0, 100)
+        assert rewriter.stale_after(50) <= 150
+        assert (rewriter.stale_after(51) <= 150) == has_room
         await rewriter.start()
         async with shards.scheduler.run(Operation.MOVE_SLOTS):
-            assert rewriter.has_room_to_move(151)
+            assert rewriter.stale_after(150) <= 150
 
     asyncio.run(scenario())

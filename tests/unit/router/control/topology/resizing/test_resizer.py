@@ -58,7 +58,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Mock(),
         AsyncMock(prepare_generation=AsyncMock(return_value=begin_generation)),
         Mock(),
-        Mock(ownership=Mock(resize=resize), disk=AsyncMock()),
+        Mock(ownership=Mock(resize=resize)),
         members,
         AsyncMock(),
     )
@@ -122,6 +122,7 @@ def test_a_removal_that_keeps_failing_is_abandoned(monkeypatch: pytest.MonkeyPat
     resizer = Resizer(config, Mock(shards=shards), Scheduler(), *[Mock()] * 6)
     resizer._jobs = [Mock(error="a database was flushed", only_left_slots=False)]
     monkeypatch.setattr(resizer, "_move", AsyncMock(side_effect=[False] * 3))
+    resizer._moves.rewrite_aof = AsyncMock()
     monkeypatch.setattr(resizer, "_rest", AsyncMock())
     monkeypatch.setattr(f"{Resizer.__module__}.follow_process_count", Mock())
     asyncio.run(resizer._rebalance(1))

@@ -1,4 +1,4 @@
-"""How a slot move's batches are cut to the memory limits, against a fake source shard."""
+"""Which plans are admitted, and how their batches are cut, against two fake shards."""
 
 from __future__ import annotations
 
@@ -12,58 +12,58 @@ from router.control.maintenance.scheduler import Scheduler
 from router.control.topology.retry import Immovable, Refused
 from router.control.topology.slot_migration import limits
 from router.control.topology.slot_migration.move_job import Job
+from router.control.topology.slot_migration.needs import SlotSize
 
 MB = 1 << 20
-USED = 1024 * MB
+STRINGS, HASHES = SlotSize(MB), SlotSize(MB, MB, pinned=MB)
 
 
 class Rig:
+    """Each shard starts with 512 slots of 1 MB. Slots move from shard 1 unless told otherwise."""
+
     def __init__(self, monkeypatch):
-        self.sizes = [[MB, 0, 0, 0] for _ in range(512)]
-        self.memory = {"slack": 50 * MB, "indexes": 0, "databases": 0, "maximum": 0, "room": 0}
-        self.memory["arrays"], self.target_arrays = [], []
-        self.spare, self.can_compact, self.compactions = USED, True, 0
-        self.shard = SimpleNamespace(index=0, epoch=0, name="shard 0", leaving=False)
-        self.target, self.target_slack = SimpleNamespace(index=1, epoch=0), 50 * MB
-        page = SimpleNamespace(shard=lambda index, _: 0 if index else USED, total=lambda _: USED)
-        supervisor = SimpleNamespace(
-            shards=[self.shard, self.target], plan=SimpleNamespace(page=page)
-        )
-
-        async def ask_all(shards, _):
-            return [self.memory for _ in shards]
-
-        supervisor.ask = ask_all
+        self.sizes, self.owners = [STRINGS] * 1024, [1] * 512 + [0] * 512
+        blank = {"slack": 50 * MB, "indexes": 0, "databases": 0, "maximum": 0, "room": 0}
+        self.memory = [{**blank, "arrays": []} for _ in range(2)]
+        self.spare, self.compactions = 1024 * MB, 0
+        self.shards = [SimpleNamespace(index=index, epoch=0) for index in range(2)]
+        page = SimpleNamespace(shard=lambda *_: 512 * MB, total=lambda _: 1024 * MB)
+        supervisor = SimpleNamespace(shards=self.shards, plan=SimpleNamespace(page=page))
         self.config = Config()
-        self.limits = limits.Limits(self.config, supervisor, Scheduler())
-        self.job = Job(1, [], 1, 0, state="moving")
+        self.limits = limits.Limits(self.config, supervisor, Scheduler(), None)
+        self.job = Job(1, [], 1, 0, state="moving", is_admitted=True)
         monkeypatch.setattr(limits, "ask", self.ask)
         monkeypatch.setattr(limits, "spare_memory", lambda: self.spare)
         monkeypatch.setattr(limits, "WAIT_SECONDS_MAX", 0)
 
     async def ask(self, shard, message):
-        if shard is self.target:
-            return {"slack": self.target_slack, "databases": 0, "arrays": self.target_arrays}
+        memory = self.memory[shard.index]
         if message["op"] == "slots-measure":
             return [self.sizes[slot] for slot in message["slots"]]
-        if message["op"] == "slots-compact":
+        if message["op"] == "slots-compact" and message["spare"]:
             self.compactions += 1
-            if self.can_compact:
-                self.memory["slack"] = message["slack"]
-        return dict(self.memory)
+            self.spare += memory["slack"] - message["slack"]
+            memory["slack"] = message["slack"]
+        return dict(memory)
 
-    def fit(self, first=0):
-        slots = list(range(first, 512))
-        return asyncio.run(self.limits.fit(self.job, self.shard, self.target, slots))[0]
+    def assess(self, slots=range(512), target=0, count=2):
+        return asyncio.run(self.limits.assess(self.owners, [(slots, target)], count))
 
-    def fit_optional(self):
-        return asyncio.run(self.limits.fit_optional(self.job, self.shard, self.target, [0]))
+    def fit(self, slots=range(512), target=0):
+        pair = self.shards[1 - target], self.shards[target]
+        return asyncio.run(self.limits.fit(self.job, *pair, list(slots)))
 
-    def move(self):
-        size = self.fit() * MB
-        self.memory["slack"] += size
-        self.limits.moved(self.shard, size)
-        asyncio.run(self.limits.reclaim(self.job, self.shard))
+    def move(self, slots=range(512), target=0):
+        while slots:
+            count, size = self.fit(slots, target)
+            reused = min(self.memory[target]["slack"] - 50 * MB, size.total)
+            self.memory[target]["slack"] -= reused
+            self.memory[1 - target]["slack"] += size.total
+            self.spare -= size.total - reused
+            assert self.spare >= 0
+            self.owners[slots[0] : slots[0] + count], slots = [target] * count, slots[count:]
+            self.limits.moved(self.shards[1 - target], self.shards[target], size.total)
+            asyncio.run(self.limits.reclaim(self.job, self.shards[1 - target], size))
 
 
 @pytest.fixture
@@ -71,138 +71,127 @@ def rig(monkeypatch):
     return Rig(monkeypatch)
 
 
-def test_a_batch_shrinks_with_the_free_memory(rig):
-    assert rig.fit() == 32
-    rig.spare = 10 * MB
-    assert rig.fit() == 5
-    rig.spare = 0
-    with pytest.raises(Refused, match="container's memory limit"):
-        rig.fit()
-
-
-def test_the_source_compacts_before_it_has_grown_by_a_tenth(rig):
-    for _ in range(16):
-        assert rig.memory["slack"] - 50 * MB + rig.fit() * MB < USED / 10
-        rig.move()
-    assert 0 < rig.compactions < 16
-
-
-@pytest.mark.parametrize("is_leaving", [False, True])
-def test_a_source_that_cannot_compact_stops_the_move_unless_it_leaves(rig, is_leaving):
-    rig.can_compact, rig.shard.leaving = False, is_leaving
-    for _ in range(3):
-        rig.move()
-    if is_leaving:
-        assert rig.fit()
-        return
-    with pytest.raises(Refused, match="shardctl restart"):
-        rig.fit()
-    rig.config.values["transit-memory-budget"] = 200 * MB
-    assert rig.fit()
-
-
-def test_slack_that_only_changes_shards_does_not_stop_the_move(rig):
-    rig.can_compact = False
-    for _ in range(8):
-        rig.move()
-        rig.target_slack -= 32 * MB
-    assert rig.fit()
-
-
-def test_slack_that_clients_cause_does_not_stop_the_move(rig):
-    rig.can_compact = False
-    rig.fit()
-    rig.memory["slack"] += 500 * MB
+@pytest.mark.parametrize(("size", "needed_mb"), [(STRINGS, 33), (HASHES, 704)])
+def test_a_plan_finishes_with_exactly_the_memory_that_it_asks_for(rig, size, needed_mb):
+    rig.sizes = [size] * 1024
+    rig.spare = rig.assess().memory_needed - 1
+    assert (rig.spare + 1) // MB == needed_mb
+    assert ", 1 MB missing" in rig.assess().refusal
+    assert "restart the server with 'shards 1'" in rig.assess(count=1).refusal
+    rig.spare += 1
+    assert not rig.assess().refusal
     rig.move()
-    assert rig.fit()
+    assert bool(rig.compactions) == (size is STRINGS)
+
+
+def test_collections_that_stay_pin_the_pages_of_strings(rig):
+    rig.sizes[400:512] = [HASHES] * 112
+    assert rig.assess(range(400)).memory_needed > 400 * MB
+
+
+def test_a_plan_leaves_room_to_reach_maxmemory(rig):
+    rig.sizes = [HASHES] * 1024
+    rig.config.values["maxmemory"] = 1424 * MB
+    assert "80 MB missing" in rig.assess().refusal
+    rig.config.values["maxmemory"] = 1 << 40  # out of reach in any case
+    assert rig.assess().refusal
+    assert not rig.assess(range(10)).refusal
+
+
+def test_a_move_that_the_watchdog_stops_can_go_back(rig):
+    rig.sizes, rig.spare = [HASHES] * 1024, 400 * MB
+    rig.config.values["maxmemory"] = 1124 * MB
+    with pytest.raises(Refused, match="stopped at slot"):
+        rig.move()
+    moved = range(rig.owners.index(1))
+    assert len(moved) > 200
+    assert rig.spare > 100 * MB
+    assert not rig.assess(moved, 1).refusal
+    rig.move(moved, 1)
+
+
+def test_slack_that_clients_cause_is_not_counted_as_reusable(rig):
+    rig.sizes = [HASHES] * 1024
+    before = rig.assess()
+    rig.memory[0]["slack"] += 500 * MB
+    assert rig.assess() == before
+
+
+def test_a_batch_shrinks_with_the_free_memory(rig):
+    assert rig.fit()[0] == 32
+    rig.spare = 20 * MB
+    assert rig.fit()[0] == 5
+    rig.spare = 0
+    with pytest.raises(Refused, match="memory limit"):
+        rig.fit()
+
+
+def test_empty_slots_need_nothing(rig):
+    rig.sizes, rig.spare = [()] * 1024, -MB
+    assert (rig.assess(count=1).refusal, rig.fit()[0]) == ("", 512)
 
 
 @pytest.mark.parametrize(
     ("size", "reason"),
     [
-        ([900 * MB, 0, 0, 0], "free memory to copy slot 3"),
-        ([20 * MB, 0, limits.ELEMENT_BYTES_MAX + 1, 0], "shardctl move 3 --to"),
-        ([3 * MB, 0, 0, limits.WHOLE_BYTES_MAX + 1], "shardctl move 3 --to"),
+        (SlotSize(200 * MB), "transit-memory-budget"),
+        (SlotSize(20 * MB, element=limits.ELEMENT_BYTES_MAX + 1), "shardctl move 3 --to"),
+        (SlotSize(3 * MB, whole=limits.WHOLE_BYTES_MAX + 1), "shardctl move 3 --to"),
     ],
 )
 def test_a_slot_that_cannot_move_is_found_before_it_is_copied(rig, size, reason):
-    rig.sizes[3] = size
-    assert rig.fit() == 3
+    rig.sizes[3], rig.config.values["transit-memory-budget"] = size, 100 * MB
+    assert rig.fit()[0] == 3
     with pytest.raises(Immovable, match=reason):
-        rig.fit(3)
-    with pytest.raises(Refused, match=reason):
-        asyncio.run(rig.limits.require_all(rig.shard, list(range(512)), is_automatic=False))
+        rig.fit(range(3, 512))
+    assert reason in rig.assess(count=1).refusal
+    assert list(rig.assess().immovable) == [3]
 
 
-def test_only_an_operator_moves_a_slot_beyond_the_usual_limits(rig):
-    rig.sizes[0] = [200 * MB, 0, 0, 200 * MB]
-    rig.job.is_forced, rig.spare = True, 2 * USED
-    assert rig.fit() == 1
-    rig.job.is_automatic = True
-    with pytest.raises(Immovable, match="transit-memory-budget"):
-        rig.fit()
-
-
-@pytest.mark.parametrize("size", [[100 * MB, 0, 100 * MB, 0], [100 * MB, 0, 0, 100 * MB]])
-def test_a_value_copied_in_one_step_needs_nine_times_its_size(rig, size):
-    rig.sizes[0], rig.job.is_forced, rig.spare = size, True, 900 * MB
-    with pytest.raises(Immovable, match="free memory"):
+@pytest.mark.parametrize("piece", ["element", "whole"])
+def test_a_value_copied_in_one_step_needs_nine_times_its_size(rig, piece):
+    rig.sizes[0] = SlotSize(100 * MB, **{piece: 100 * MB})
+    rig.job.is_forced, rig.spare = True, 900 * MB
+    with pytest.raises(Refused, match="free memory"):
         rig.fit()
     rig.spare = 950 * MB
-    assert rig.fit() == 1
+    assert rig.fit()[0] == 1
 
 
 def test_a_batch_leaves_room_for_its_largest_piece(rig):
-    rig.sizes[0], rig.spare = [10 * MB, 0, 10 * MB, 0], 100 * MB
-    assert rig.fit() == 7
+    rig.sizes[0], rig.spare = SlotSize(10 * MB, element=10 * MB), 100 * MB
+    assert 1 < rig.fit()[0] <= 7
 
 
-def test_indexes_must_not_outgrow_maxmemory(rig):
-    rig.sizes = [[MB, MB, 0, 0] for _ in range(512)]
-    rig.memory |= {"maximum": 2 * USED, "indexes": 300 * MB, "room": 400 * MB}
-    assert (rig.fit(), asyncio.run(rig.limits.shortage(1))) == (32, None)
-    rig.memory["room"] = 100 * MB
-    assert (rig.fit(), asyncio.run(rig.limits.shortage(1))) == (2, limits.NO_ROOM_FOR_INDEXES)
-    rig.memory["room"] = 30 * MB
-    with pytest.raises(Refused, match="raise maxmemory"):
-        rig.fit()
-
-
-def test_empty_slots_join_a_batch_up_to_the_next_obstacle(rig):
-    rig.sizes = [[] for _ in range(512)]
-    assert rig.fit() == 512
-    rig.sizes[100] = [20 * MB, 0, 20 * MB, 0]
-    assert rig.fit() == 100
-    with pytest.raises(Immovable):
-        rig.fit(100)
-
-
-def test_a_move_waits_for_the_source_only_once_enough_has_left(rig):
-    rig.fit()
-    assert not rig.limits.moved(rig.shard, limits.NEGLIGIBLE_BYTES)
-    assert rig.limits.moved(rig.shard, 1)
+def test_a_full_server_with_indexes_merges_but_does_not_split(rig):
+    rig.sizes, rig.config.values["maxmemory"] = [SlotSize(MB, MB)] * 1024, 1024 * MB
+    for memory in rig.memory:
+        memory |= {"maximum": 1024 * MB, "indexes": 200 * MB}
+    assert "100 MB missing; raise maxmemory" in rig.assess(range(128), 2, 3).refusal
+    assert not rig.assess(count=1).refusal
+    rig.move()
 
 
 def test_index_entries_need_free_memory_without_maxmemory_too(rig):
-    rig.sizes = [[MB, MB, 0, 0] for _ in range(512)]
-    rig.memory["indexes"], rig.spare = 200 * MB, 100 * MB
-    assert (rig.fit(), rig.fit_optional()) == (2, True)
-    rig.sizes[0] = [20 * MB, 20 * MB, 0, 0]
-    assert not rig.fit_optional()
-    with pytest.raises(Immovable, match="free memory"):
-        rig.fit()
-    with pytest.raises(Refused, match="free memory"):
-        asyncio.run(rig.limits.require_all(rig.shard, [0], is_automatic=False))
-    rig.memory["indexes"] = MB
-    assert rig.fit() == 13
+    rig.sizes, rig.spare = [SlotSize(MB, MB)] * 1024, 100 * MB
+    assert not rig.assess().refusal
+    rig.memory[1]["indexes"] = 200 * MB
+    assert "free memory" in rig.assess().refusal
 
 
 @pytest.mark.parametrize("present", [[], list(range(1000, 2000))])
 def test_databases_that_are_new_to_the_target_need_free_memory(rig, present):
-    rig.memory |= {"databases": 200 * MB, "arrays": list(range(1000))}
-    rig.spare, rig.target_arrays = 150 * MB, present
-    assert not rig.fit_optional()
+    rig.memory[1] |= {"databases": 200 * MB, "arrays": list(range(1000))}
+    rig.spare, rig.memory[0]["arrays"] = 150 * MB, present
+    assert "free memory" in rig.assess().refusal
     with pytest.raises(Refused, match="free memory"):
         rig.fit()
-    rig.target_arrays = list(range(900))
-    assert (rig.fit(), rig.fit_optional()) == (32, True)
+    rig.memory[0]["arrays"] = list(range(900))
+    assert (rig.assess().refusal, rig.fit()[0]) == ("", 32)
+
+
+def test_auto_unite_copies_no_large_element(rig):
+    rig.job.is_optional = True
+    assert rig.fit([0])[0] == 1
+    rig.sizes[0] = SlotSize(3 * MB, element=3 * MB)
+    assert rig.fit([0])[0] == 0

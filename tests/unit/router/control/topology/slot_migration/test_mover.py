@@ -176,7 +176,7 @@ def test_what_is_left_is_known_at_once_however_slowly_it_is_copied() -> None:
 
 
 def test_a_copy_stops_when_the_disk_runs_short() -> None:
-    job = Job(1, [0], 1, 1, "moving", is_short_of_disk=True)
+    job = Job(1, [0], 1, 1, "moving", shortage="the disk space ran out")
     with pytest.raises(MoveError, match="disk space"):
         asyncio.run(Copying(4).copy(job))
 
@@ -209,6 +209,7 @@ def test_batches_shrink_until_the_copy_outpaces_the_writes_and_then_grow(load):
 
     moves._move_batch = move_batch
     job = Job(1, list(range(8192)), 1, 8192, "moving")
+    job.is_admitted = True
     asyncio.run(moves._move(job))
     assert (job.state, sum(owners)) == ("done", 8192)
     assert len(batches) < 80

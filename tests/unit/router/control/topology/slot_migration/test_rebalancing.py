@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from protocol.slots import SLOTS
-from router.control.topology.retry import Immovable
+from router.control.topology.retry import Immovable, MoveError
 from router.control.topology.slot_migration.rebalancing import (
     LOADED_AT_ONCE,
     Hysteresis,
@@ -36,6 +37,8 @@ class Moves:
         self.steps: list[int] = []
         self.immovable: set[int] = set()
         self.refusals = self.measurements = 0
+        self.assess = AsyncMock(return_value=SimpleNamespace(refusal=""))
+        self.rewrite_aof = AsyncMock()
 
     async def memory(self) -> list[int]:
         self.measurements += 1
@@ -129,4 +132,15 @@ def test_little_is_left_alone() -> None:
     policy = rebalancing(moves, 2)
     asyncio.run(policy.look("keys", 0.0))
     asyncio.run(policy.look("keys", 100.0))
+    assert not moves.steps
+
+
+def test_no_step_is_taken_unless_the_whole_plan_fits() -> None:
+    moves = Moves([0] * SLOTS, [1] * SLOTS)
+    moves.assess.return_value.refusal = "not enough free memory"
+    policy = rebalancing(moves, 2)
+    asyncio.run(policy.look("keys", 0.0))
+    with pytest.raises(MoveError, match="free memory"):
+        asyncio.run(policy.look("keys", 60.0))
+    moves.assess.assert_called_once_with([(list(range(SLOTS // 2, SLOTS)), 1)])
     assert not moves.steps

@@ -1,0 +1,80 @@
+"""Models the memory and disk space that a server needs beside its data.
+
+Slot moves, new processes, upgrades, conversions at startup and the advised `maxmemory` all take
+their figures from here. container.py and disk_space.py measure what is available.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+BASE_BYTES: Final = 100 << 20
+"""The router, one worker and one shard, without data."""
+PROCESS_BYTES: Final = 20 << 20
+"""A further worker or shard, or the replicator."""
+ROUTER_BYTES: Final = 64 << 20
+DASHBOARD_BYTES: Final = 25 << 20
+SAVE_BYTES: Final = 32 << 20
+"""The most that one shard holds in copies of the keys that change while it writes a snapshot."""
+DATA_SHARE_MAX: Final = 0.8
+"""The share of the remaining memory for data. The rest is for clients and fragmentation."""
+DEFAULT_BACKLOG_BYTES: Final = 1 << 20
+AOF_PREALLOCATED_BYTES: Final = 8 << 20
+SPARE_DISK_BYTES_MAX: Final = 64 << 20
+"""The disk space that merging snapshots leaves free for the AOF and the server log."""
+
+
+def resident(data: int) -> int:
+    """Return the resident memory that `data` bytes of keys may take."""
+    return int(data / DATA_SHARE_MAX)
+
+
+def save_bytes(changed: int, shards: int) -> int:
+    """Return the memory of a snapshot during which `changed` bytes of keys are modified."""
+    return min(changed, shards * SAVE_BYTES)
+
+
+def replication_bytes(settings: Mapping[str, Any]) -> int:
+    """Return the memory of the replicator and the backlog, if `settings` suggest replication."""
+    backlog = int(settings.get("repl-backlog-size", 0))
+    has_peers = settings.get("sentinel-group") or settings.get("replicaof")
+    return PROCESS_BYTES + backlog if has_peers or backlog > DEFAULT_BACKLOG_BYTES else 0
+
+
+def overhead_bytes(workers: int, shards: int, replication: int = 0) -> int:
+    """Return the memory that a server needs apart from its data, with the dashboard and a save."""
+    processes = BASE_BYTES + max(workers + shards - 2, 0) * PROCESS_BYTES + DASHBOARD_BYTES
+    return processes + shards * SAVE_BYTES + replication
+
+
+def upgrade_bytes(used: int, shards: int) -> int:
+    """Return the free memory that a live upgrade needs, for a second router and a save."""
+    return ROUTER_BYTES + save_bytes(used, shards)
+
+
+def advised_maxmemory(available: int, workers: int, shards: int, replication: int = 0) -> int:
+    """Return the highest safe `maxmemory` in whole MiB, given `available` bytes. It can be 0."""
+    room = max(available - overhead_bytes(workers, shards, replication), 0)
+    return int(room * DATA_SHARE_MAX) >> 20 << 20
+
+
+def maxmemory_advice(available: int, workers: int, shards: int, replication: int = 0) -> str:
+    if advised := advised_maxmemory(available, workers, shards, replication):
+        return f"Set maxmemory to at most {advised >> 20}mb."
+    fewer = ", or use fewer io-workers and shards" * (workers + shards > 2)
+    needed = overhead_bytes(workers, shards, replication) >> 20
+    return f"Provide more memory{fewer}: the server can need {needed} MB beside its data."
+
+
+def aof_disk_bytes(data: int, moved: int, shards: int) -> int:
+    """Return the disk space to store `moved` bytes of keys again, and then rewrite the AOF."""
+    return moved + data + shards * AOF_PREALLOCATED_BYTES
+
+
+def snapshot_disk_bytes(size: int, replaced: int = 0) -> int:
+    """Return the disk space for a second copy of a snapshot, and then for the next snapshot.
+
+    The copy replaces a file of `replaced` bytes.
+    """
+    return size + max(size - replaced, 0) + min(size, SPARE_DISK_BYTES_MAX)
