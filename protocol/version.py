@@ -38,3 +38,8 @@ def version_number(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){2}", text):
         raise ValueError(text)
     return int.from_bytes(bytes(map(int, text.split("."))), "big")
+
+
+def has_narrow_listpacks(server: str, release: tuple[int, ...]) -> bool:
+    """Whether "redis" or "valkey" has the narrow form of persistence/rdb/back_lengths.pxd."""
+    return release >= (9, 1) if server == "valkey" else (8, 8) <= release < (8, 12)

@@ -3,12 +3,13 @@
 from libc.stdint cimport int8_t, int16_t, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
+from persistence.rdb.back_lengths cimport accept_listpack
 from persistence.rdb.reader cimport Reader, Text, read_string, swapped32, take, text_free
 from protocol.native cimport load16, load32, load64
 from shards.memory.allocation cimport Pool
 from shards.types.listpack cimport (
     Element, Listpack, listpack_append, listpack_append_integer, listpack_fits, listpack_free,
-    listpack_from, listpack_length, listpack_new, listpack_validate,
+    listpack_from, listpack_length, listpack_new,
 )
 
 
@@ -161,7 +162,7 @@ cdef Listpack *read_pack(Pool *pool, Reader *reader, bint ziplist, uint64_t *cou
         pack = pack_of_ziplist(pool, &text)
         if pack != NULL:
             count[0] = listpack_length(pack)
-    elif listpack_validate(text.data, text.n, True, count):
+    elif accept_listpack(&text, count):
         pack = listpack_from(pool, text.data, text.n)
     text_free(&text)
     if pack == NULL:

@@ -5,6 +5,7 @@ from libc.string cimport memset
 
 from persistence.rdb.decode cimport decode_value
 from persistence.rdb.decoded cimport Decoded
+from persistence.rdb.back_lengths cimport accept_listpack
 from persistence.rdb.dialect cimport (
     RDB_TEMPLATED_ARRAY, RDB_TEMPLATED_ARRAY_REFERENCE, RDB_TEMPLATED_LISTPACK,
     RDB_TEMPLATED_LISTPACK_REFERENCE,
@@ -14,9 +15,7 @@ from persistence.rdb.reader cimport Reader, Text, read_claim, read_length, read_
 from persistence.rdb.skip cimport skip_string, skip_strings
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from shards.keyspace.store cimport Store
-from shards.types.listpack cimport (
-    Listpack, listpack_first, listpack_next, listpack_text, listpack_validate,
-)
+from shards.types.listpack cimport Listpack, listpack_first, listpack_next, listpack_text
 
 cdef enum:
     FIELDS_PACKED = 0
@@ -46,7 +45,7 @@ cdef list read_packed(Reader *reader):
     if not read_string(reader, &text):
         return words
     try:
-        reader.failed = not listpack_validate(text.data, text.n, True, &count)
+        reader.failed = not accept_listpack(&text, &count)
         element = NULL if reader.failed else listpack_first(<Listpack *>text.data)
         while element != NULL:
             data = listpack_text(element, digits, &n)

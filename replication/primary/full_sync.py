@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from persistence.rdb.narrowing import narrowing
 from replication.history import Position, new_id
 from replication.primary.connection import Replica
 from replication.stream.snapshot import SyncError
@@ -64,8 +65,9 @@ class FullSync:
                 on_cut=self._announce,
                 record=record,
             ) as rdb:
-                marker = self._begin(rdb.size)
-                async for chunk in rdb:
+                is_narrowed = self._replicas[0].request.handshake.wants_narrow_listpacks
+                marker = self._begin(None if is_narrowed else rdb.size)
+                async for chunk in narrowing(rdb) if is_narrowed else rdb:
                     for replica in self.replicas:
                         replica.send(chunk)
                     await self._wait_for_room()

@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from protocol.table import NativeTable
@@ -272,7 +273,9 @@ class Replicas:
             return
         first = self._waiting[0]
         filtered = first.request.handshake.only_functions
-        group = [one for one in self._waiting if one.request.handshake.only_functions == filtered]
+        kind = attrgetter("only_functions", "wants_narrow_listpacks")
+        wanted = kind(first.request.handshake)
+        group = [one for one in self._waiting if kind(one.request.handshake) == wanted]
         if time.monotonic() - first.connected_at < self._delay_seconds(group):
             return
         self._waiting = [one for one in self._waiting if one not in group]

@@ -11,6 +11,7 @@ from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.settings.words import text_of
 from protocol.slots import active_groups
+from protocol.version import has_narrow_listpacks
 from sessions.acl.permissions import PERMITTED
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ class Handshake:
     psync2: bool = False
     sync: bool = False  # its acknowledgements count for min-sync-replicas
     json_rules: bool = False  # it accepts our primary's JSON flags before the reply to PSYNC
+    narrow_version: bool = False  # it has announced a Valkey release with narrow listpacks
     rdb_only: bool = False
     only_functions: bool = False
     is_backup: bool = False  # the peer is `shardctl backup --follow`
@@ -45,6 +47,11 @@ class Handshake:
     relayed_for: str = ""  # a relayed client's address, as reported by the relaying replica
     relayed_by: str = ""  # the relaying replica's `relay_id`
     relay_id: str = ""  # the ID that this replica sends with the clients that it relays
+
+    @property
+    def wants_narrow_listpacks(self) -> bool:
+        # shardis announces a Valkey release too, but only shardis has `json_rules`.
+        return self.narrow_version and self.eof and not self.json_rules
 
     @property
     def is_replica(self) -> bool:
@@ -77,8 +84,9 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 handshake.psync2 |= value.lower() == b"psync2"
                 handshake.sync |= value.lower() == b"sync"
                 handshake.json_rules |= value.lower() == b"json-rules"
-            case b"version":
-                pass  # accepting it tells a replica that we are newer than 0.2.0
+            case b"version":  # accepting it tells a replica that we are newer than 0.2.0
+                release = tuple(map(int, re.findall(rb"\d+", value[:16])))
+                handshake.narrow_version = has_narrow_listpacks("valkey", release)
             case b"ack" | b"getack":
                 return
             case b"primary-port" if port := session.settings.get("primary-port"):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from protocol.datatypes import MODULE_TYPES
+from protocol.version import has_narrow_listpacks
 
 RDB_70: Final = 10
 RDB_72: Final = 11
@@ -29,6 +30,7 @@ class Format:
     version: int  # the newest RDB version that the server loads and shardis can write
     modules: tuple[str, ...] = ()  # the modules whose data types the server can load
     has_nan: bool = False  # its time series have NaN samples, and rules that count them
+    has_narrow_packs: bool = False
 
     @property
     def is_valkey(self) -> bool:
@@ -52,5 +54,6 @@ def parse_format(text: str) -> Format:
         if (wanted := (int(found[2]), int(found[3] or 0))) >= release:
             has_modules = found[1] == "redis" and int(found[2]) >= REDIS_WITH_MODULES
             has_nan = has_modules and wanted >= REDIS_WITH_NAN
-            return Format(text, version, MODULES if has_modules else (), has_nan)
+            is_narrow = has_narrow_listpacks(found[1], wanted)
+            return Format(text, version, MODULES if has_modules else (), has_nan, is_narrow)
     raise ValueError("the oldest supported server is redis-7.0")

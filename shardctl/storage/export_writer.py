@@ -6,6 +6,7 @@ needs the compiled extensions.
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import os
 import re
@@ -29,6 +30,7 @@ from persistence.rdb.merging import (
     merge,
     replacing,
 )
+from persistence.rdb.pack_forms import OtherForm, narrowed_records
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
 from shardctl.storage.export_modules import definitions_of, module_keys, series_counting_nan
@@ -47,6 +49,11 @@ TIMED_HASHES: Final = (24, 25)
 READERS: Final = {RDB_74: "Redis 7.4 or later", RDB_VALKEY: "Valkey 9"}
 EXPIRY_BYTES: Final = 8
 FOOTER_BYTES: Final = 10
+STEP_US: Final = 100_000
+TWO_FORMS: Final = (
+    "Some elements have a size that Redis 8.8 and Valkey 9.1 encode differently from others. "
+    "Make sure that --for names the release that will load the file, as in --for redis-8.8."
+)
 VALKEY_API: Final = re.compile(rb"(?<![\w.])server\.(?:register_function|p?call)\b")
 
 
@@ -70,6 +77,10 @@ def write_export(
     modules_warning = _check_modules(files, wanted)
     written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
     written = replace(written, warning=_joined(written.warning, _lost_indexes(files)))
+    # `--for redis-8` means 8.0, but may be meant for any release of Redis 8.
+    is_vague = wanted is None or "." not in wanted.server
+    if is_vague and _has_other_form(files, narrow=True):
+        written = replace(written, warning=_joined(written.warning, TWO_FORMS))
     if wanted is not None and wanted.is_valkey:
         return written
     # Only a warning, because `server` may be a variable of the library itself.
@@ -134,7 +145,8 @@ def _write(
     version = max(map(_version, files), default=RDB_72)
     if wanted is None:
         return Export(merge(files, path), version, warning=_requirement(version))
-    if version <= min(wanted.version, RDB_72 if wanted.version == RDB_VALKEY else RDB_74):
+    newest = min(wanted.version, RDB_72 if wanted.version == RDB_VALKEY else RDB_74)
+    if version <= newest and not _has_other_form(files, narrow=wanted.has_narrow_packs):
         return Export(merge(files, path), version)
     with replacing(path) as output:
         converter = _Converter(output, wanted, drop_field_ttls=drop_field_ttls)
@@ -142,6 +154,23 @@ def _write(
     dropped = converter.dropped_ttls
     warning = f"{dropped} hash fields lost their TTL and will never expire." if dropped else ""
     return Export(path.stat().st_size, wanted.version, dropped, warning)
+
+
+def _has_other_form(files: Sequence[BinaryIO], *, narrow: bool) -> bool:
+    """Return whether a server that expects `narrow` listpacks, or wide ones, would misread any."""
+
+    def has_any(data: mmap.mmap) -> bool:
+        scan = OtherForm(DATABASES_MAX, data, narrow=narrow)
+        with contextlib.suppress(RdbError):  # writing the file reports it
+            while not (scan.is_found or scan.step(STEP_US)):
+                pass
+        return scan.is_found
+
+    for file in filter(_version, files):
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            if has_any(data):
+                return True
+    return False
 
 
 def describe_file(path: Path) -> Export:
@@ -214,7 +243,9 @@ class _Converter:
                 raise MergeError(f"{self._wanted.server} cannot hold {_name(key, database)}.")
             if value:
                 label = EXPIRY + expiry if any(expiry) else b""
-                self._write(label + value[:1] + _string(key) + value[1:])
+                record = label + value[:1] + _string(key) + value[1:]
+                is_narrowed = self._wanted.has_narrow_packs and value[:1] != VALKEY_TIMED_HASH
+                self._write(narrowed_records(record) if is_narrowed else record)
 
     def _timed_hash(self, view: HashView, database: int) -> bytes:
         """Encode a hash with field TTLs as an RDB type byte and value.

@@ -50,6 +50,7 @@ LONG_SWEEPS = [
     "differential/test_differential.py::test_lookups_*",
     *files("integration", "large_values memory_limit pipelines type_contract"),
     *files("integration", "costs_by_shape long_reads rude_input snapshot_point"),
+    *files("integration", "size_boundaries"),
     "integration/test_configuration.py::test_a_wrong_value_of_any_directive_*",
     *(
         f"integration/test_script_limit.py::test_{name}_*"
