@@ -79,7 +79,8 @@ def rebuild_before_flush(directory: Path, target: Path) -> Point:
         merge_files(snapshots, target, "first", warnings.append)
     flush, second = shards[0].found.flush, shards[0].found.second
     when = f" at {format_time(second)}" if second else ""
-    return Point(f"just before the {flush}{when}", warnings, flush.database)
+    id = " ".join(f"{one.path.name} {one.flush.size}" for _, one in shards.values())
+    return Point(f"just before the {flush}{when}", warnings, flush.database, id=id)
 
 
 def _shards_at_flush(

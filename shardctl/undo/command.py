@@ -46,14 +46,16 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Replace existing keys and, without --match or --into-db, functions.",
 )
-@click.option("--merge", is_flag=True, help="Add the backup's elements to keys that exist now.")
+@click.option(
+    "--merge", is_flag=True, help="Experimental. Add the backup's elements to keys that exist now."
+)
 @click.option(
     "--renumber",
     "counters",
     metavar="COUNTER",
     multiple=True,
-    help="With --merge: give the backup's keys new IDs where this key has issued theirs again "
-    "since the flush. Can be repeated.",
+    help="Experimental. With --merge: give the backup's keys new IDs where this key has issued "
+    "theirs again since the flush. Can be repeated.",
 )
 @click.option(
     "--rename-conflicts",
@@ -67,6 +69,7 @@ if TYPE_CHECKING:
     multiple=True,
     help="Restore only database FROM, into database TO. Can be repeated.",
 )
+@click.option("--again", is_flag=True, help="Also restore the keys that an earlier run restored.")
 @click.option(
     "--wait",
     default=30.0,
@@ -90,6 +93,7 @@ def undo(
     counters: tuple[str, ...],
     prefix: str | None,
     into_db: tuple[str, ...],
+    again: bool,
     wait: float,
     yes: bool,
     target: Target,
@@ -98,8 +102,8 @@ def undo(
     """Write keys from a backup back through the running primary, so that they appear together.
 
     Missing search indexes and function libraries are recreated too. Keys that exist with another
-    value are named and, by default, kept; the exit status is then 1. An interrupted undo can be
-    repeated.
+    value are named and, by default, kept; the exit status is then 1. A receipt on the server
+    records what was restored, so another run touches only the keys that are still unresolved.
     """
     from shardctl.undo.plan import Policy, UndoError
 
@@ -125,7 +129,9 @@ def undo(
         os.fsencode(prefix or ""),
         tuple(map(os.fsencode, patterns)),
         tuple(map(os.fsencode, dict.fromkeys(counters))),
+        again,
     )
+    _require_commands(target, policy)
     dataset = _load(source, target, second, before_flush, flush, wait)
     try:
         result = _restore(dataset, target, policy, into_db, before_flush, yes=yes, as_json=as_json)
@@ -150,6 +156,16 @@ def _list(source: Path | str, as_json: bool) -> None:
         click.echo(f"{format_time(one.second)}  --flush {one.id}  {what}{note}")
     if not flushes:
         click.echo("The backup contains no FLUSHALL or FLUSHDB.")
+
+
+def _require_commands(target: Target, policy: Policy) -> None:
+    from shardctl.undo import needs
+
+    with Client(target) as client:
+        role = client.optional("ROLE") or [None]
+        wanted = needs.ALWAYS + needs.WITH_REPLICAS * bool(role[0] == "master" and role[2])
+        wanted += needs.TO_MERGE * (policy.mode == "merge")
+        needs.require(client, wanted + needs.TO_RENUMBER * bool(policy.counters))
 
 
 def _load(
@@ -212,17 +228,17 @@ def _restore(
 ) -> Result:
     from shardctl.backup.values import Values
     from shardctl.undo.operation import Operation, Result
+    from shardctl.undo.receipts import drop_receipts
     from shardctl.undo.writer import raise_if_server_wide
 
+    for database in dataset.databases:
+        drop_receipts(Values(dataset.context, database))
+    dataset.databases = list(filter(dataset.keyspace.size, dataset.databases))
     reserved, targets = dataset.databases, _targets(dataset, into_db)
     pairs = [(Values(dataset.context, one), into) for one, into in targets.items()]
-    operation, result = Operation(pairs, reserved, policy), Result()
-    request = ascii((dataset.point.description, targets, policy))
+    operation, result = Operation(dataset.point.id, pairs, reserved, policy), Result()
     with Client(target, exact=True) as client:
-        if (resumed := _resume_merge(client, request, policy, yes=yes)) is not None:
-            return resumed
-        if _finish_interrupted(client, request):
-            return result
+        _clear_interrupted(client, policy)
         client.call("SELECT", "0")
         is_whole = not (policy.patterns or into_db)  # or else existing definitions do not matter
         definitions = list(
@@ -235,7 +251,7 @@ def _restore(
                 reject=result.reject if is_whole else lambda *_: None,
             )
         )
-        operation.new_indexes = {words[1] for _, words in definitions if words[0] == "FT.CREATE"}
+        operation.new_indexes = [words for _, words in definitions if words[0] == "FT.CREATE"]
         operation.plan(client)
     plan = [f"The backup has {dataset.summary()}", *(f"  {label}" for label, _ in definitions)]
     plan += operation.describe(after_flush=before_flush)
@@ -251,59 +267,26 @@ def _restore(
                     raise_if_server_wide(error)
                     if not _is_defined(client, command, error):
                         result.reject(label, error)
-            operation.run(client, request, result)
+            operation.run(client, result)
     except (OSError, ServerError, KeyboardInterrupt):
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
         raise
     return result
 
 
-def _resume_merge(client: Client, request: str, policy: Policy, *, yes: bool) -> Result | None:
-    """Merge the keys that an interrupted run of `request` left staged, or else return None."""
-    from shardctl.undo import staging
-    from shardctl.undo.operation import Result
-    from shardctl.undo.writer import Writer
-
-    def begun() -> dict[int, dict[str, str]]:
-        return {at: x for at, x in staging.leftovers(client).items() if x.get("begun") == request}
-
-    if not begun():
-        return None
-    if not yes:
-        click.confirm(f"Finish the interrupted merge on {client.target}?", abort=True, err=True)
-    area, writer, result = staging.Staging(client, [], policy), Writer(client), Result()
-    for count, commit in area.resume(markers := begun()):
-        result.restored += count
-        result.count(commit)
-        writer.await_replicas()
-    area.release()
-    result.rejected = sum(int(marker["left"]) for marker in markers.values())
-    if result.rejected:
-        click.echo(f"The interrupted run had left out {result.rejected:,} values.", err=True)
-    return result
-
-
-def _finish_interrupted(client: Client, request: str) -> bool:
-    """Delete the temporary keys that interrupted runs of `shardctl undo` left on the server.
-
-    `request` identifies the current undo by its point in time and options. Return True if an
-    interrupted run has already restored the keys for the same request. If that run could restore
-    only some of them, exit with an error.
-    """
+def _clear_interrupted(client: Client, policy: Policy) -> None:
+    """Delete the temporary keys that interrupted runs of `shardctl undo` left on the server."""
     from shardctl.undo import staging
 
-    left = None
-    for database in staging.leftovers(client):
-        marker = staging.revoke(client, database)
-        if marker.get("done") == request:
-            left = int(marker["left"])
+    markers = staging.leftovers(client)
+    if not policy.again and any(one.keys() & {"begun", "done"} for one in markers.values()):
+        refuse(
+            "An interrupted undo by an earlier release has restored keys without a receipt. "
+            "Finish it with that release's shardctl, or pass --again to restore everything anew."
+        )
+    for database in markers:
         click.echo(f"Clearing an interrupted undo's keys from database {database}.", err=True)
-        staging.clear(client, database, staging.read_fingerprints(client, database))
-    if left is not None:
-        click.echo("That undo had already restored the keys.", err=True)
-    if left:
-        refuse(f"Undo is incomplete: {left:,} keys were in conflict or rejected.")
-    return left is not None
+        staging.discard(client, database, staging.read_fingerprints(client, database))
 
 
 def _report(result: Result, as_json: bool) -> None:
@@ -399,18 +382,27 @@ def _definitions(
 
 
 def _index_differs(client: Client, create: list[str]) -> bool:
-    """Return whether FT.INFO shows other keys or fields than the FT.CREATE `create` declares."""
+    """Return whether FT.INFO shows another index than the FT.CREATE `create` declares."""
     from protocol.client.reply_reader import ReplyReader
     from protocol.reply import Reply
-    from shards.modules.search.index.info import describe_definition, describe_field, write
+    from shards.modules.search.index.info import (
+        INDEX_FLAGS,
+        describe_definition,
+        describe_field,
+        write,
+    )
     from shards.modules.search.schema.parser import parse_create
 
     definition = parse_create([*map(bytes_of, create)])
     fields = [describe_field(one, 2) for one in definition.fields]
-    write(reply := Reply(), [describe_definition(definition), fields])
+    options = [flag for flag, name in INDEX_FLAGS.items() if getattr(definition, name)]
+    write(reply := Reply(), [describe_definition(definition), fields, options])
     (expected,) = ReplyReader(text_of, ValueError, 1 << 40, 8).feed(reply.take())
-    info = as_dict(client.optional("FT.INFO", create[1]) or [])
-    return bool(info and [info["index_definition"], info["attributes"]] != expected)
+    info = as_dict(client.call("FT.INFO", create[1]))
+    stopwords = {*map(bytes_of, info["stopwords_list"])} if "stopwords_list" in info else None
+    if stopwords != (None if definition.stopwords is None else {*definition.stopwords}):
+        return True
+    return bool([info["index_definition"], info["attributes"], info["index_options"]] != expected)
 
 
 def _is_defined(client: Client, command: list[str], error: ServerError) -> bool:

@@ -1,4 +1,5 @@
--- Moves staged keys into their databases in one atomic step, and resolves the conflicts.
+-- Moves staged keys into their databases in one atomic step, resolves the conflicts, and
+-- appends the receipt (receipts.py).
 --
 -- ARGV[1] is the job in JSON, and ARGV[2] the prefix for values that lose a conflict. With further
 -- arguments, only the keys that they name move. Returns nil, with nothing changed, if there are
@@ -10,8 +11,8 @@ local job, prefix, call = cjson.decode(ARGV[1]), ARGV[2], redis.call
 local is_batch = #ARGV > 2
 local CHUNK = 500
 local OVERLAP_STARTS_MAX, OVERLAP_ENTRIES, SEARCHED_MAX = 4, 8, 1000000
-local merged, copied, unmerged, renamed, dropped, raised = 0, 0, 0, 0, {}, {}
-local excerpts = {}
+local merged, copied, unmerged, renamed, dropped, failures = 0, 0, 0, 0, {}, {}
+local excerpts, exceptions = {}, nil
 local selected
 
 local function on(db, ...)
@@ -20,6 +21,17 @@ local function on(db, ...)
     selected = db
   end
   return call(...)
+end
+
+-- Many servers disable KEYS.
+local function names_in(db)
+  local names, cursor = {}, '0'
+  repeat
+    local page = on(db, 'SCAN', cursor, 'COUNT', 10000)
+    for _, name in ipairs(page[2]) do names[#names + 1] = name end
+    cursor = page[1]
+  until cursor == '0'
+  return names
 end
 
 local function in_chunks(items, action)
@@ -54,8 +66,8 @@ end
 -- It returns false if it is impossible, and 'partly' if a value of the backup is lost.
 local merges = {}
 
--- Returns whether the current list has the backup's first or last entries in a row, as after an
--- earlier merge. The row may be cut short by the end of the list, where consumers remove entries.
+-- Returns whether the current list has the backup's first or last entries in a row, as one that
+-- was never lost. The row may be cut short by the end of the list, where consumers remove entries.
 local function overlaps(key, old, new)
   for _, step in ipairs({1, -1}) do
     local edge = step == 1 and 0 or -1
@@ -147,7 +159,13 @@ function merges.zset(key, from, to, old)
 end
 
 -- XADD fails, and with it the merge, unless the current entries are all later than the backup's.
+-- A group has one position, so it cannot get the backup's entries and skip later ones it has read.
 function merges.stream(key, new, old)
+  local groups = on(new, 'XINFO', 'GROUPS', key)
+  for at, flat in ipairs(groups) do
+    groups[at] = fields_of(flat)
+    if groups[at]['last-delivered-id'] ~= '0-0' or groups[at].pending > 0 then return false end
+  end
   local function last_id(db)
     return fields_of(on(db, 'XINFO', 'STREAM', key))['last-generated-id']
   end
@@ -156,22 +174,7 @@ function merges.stream(key, new, old)
     on(old, 'XADD', key, entry[1], unpack(entry[2]))
   end
   pcall(on, old, 'XSETID', key, last_id(new))
-  for _, group in ipairs(on(new, 'XINFO', 'GROUPS', key)) do
-    pcall(on, old, 'XGROUP', 'CREATE', key, fields_of(group).name, start)
-  end
-  return true
-end
-
-local function merge_strings(key, old, new)
-  if on(old, 'STRLEN', key) > 18 or on(new, 'STRLEN', key) > 18 then return false end
-  local was, is = on(old, 'GET', key), on(new, 'GET', key)
-  local function is_count(text) return text == '0' or text:match('^[1-9]%d*$') end
-  if was ~= is and not (is_count(was) and is_count(is)) then return false end
-  if #was > #is or (#was == #is and was > is) then
-    on(new, 'SET', key, was, 'KEEPTTL')
-    raised[#raised + 1] = {key, is, was}
-  end
-  on(old, 'UNLINK', key)
+  for _, group in ipairs(groups) do pcall(on, old, 'XGROUP', 'CREATE', key, group.name, start) end
   return true
 end
 
@@ -180,7 +183,6 @@ local LENGTHS = {list = 'LLEN', set = 'SCARD', hash = 'HLEN', zset = 'ZCARD', st
 local function merge(key, old, new)
   local kind = on(old, 'TYPE', key).ok
   if kind ~= on(new, 'TYPE', key).ok then return false end
-  if kind == 'string' then return merge_strings(key, old, new) end
   if not LENGTHS[kind] then return false end
   local sizes = {[old] = on(old, LENGTHS[kind], key), [new] = on(new, LENGTHS[kind], key)}
   local from, to = old, new
@@ -194,6 +196,11 @@ local function merge(key, old, new)
   return result
 end
 
+local function leave_out(target, key, sign)
+  dropped[#dropped + 1] = {target, key}
+  exceptions[#exceptions + 1] = ' ' .. sign .. redis.sha1hex(key):sub(1, 16)
+end
+
 -- Leaves the key in only one of the two databases.
 local function resolve(key, old, new, target)
   if job.mode == 'overwrite' then return on(new, 'UNLINK', key) end
@@ -202,21 +209,22 @@ local function resolve(key, old, new, target)
   if ok and result then
     merged = merged + 1
     if result == 'copied' then copied = copied + 1 end
-    if result == 'partly' then dropped[#dropped + 1] = {target, key} end
+    if result == 'partly' then leave_out(target, key, '~') end
     return
   end
+  if result then failures[#failures + 1] = {key, type(result) == 'table' and result.err or result} end
   unmerged = unmerged + 1
   ok, result = pcall(set_aside, old, new, key, 'RENAMENX')
   if ok and result then
     renamed = renamed + 1
   else
     on(old, 'UNLINK', key)
-    dropped[#dropped + 1] = {target, key}
+    leave_out(target, key, '-')
   end
 end
 
 for _, words in ipairs({{'MOVE', job.marker, 0}, {'UNLINK', job.marker}, {'EXISTS', job.marker},
-                        {'KEYS', '*'}}) do
+                        {'SCAN', 0}, {'APPEND', job.receipts, ''}}) do
   if not redis.acl_check_cmd(unpack(words)) then
     return redis.error_reply('NOPERM undo needs the ' .. words[1] .. ' command')
   end
@@ -239,7 +247,7 @@ for at, pair in ipairs(job.pairs) do
     if moves > job.moves then return nil end
     local from, to = pair.staging, pair.target
     if pair.swap then from, to = to, from end
-    local names = on(from, 'KEYS', '*')
+    local names = names_in(from)
     for _, key in ipairs(pair.swap and names or {}) do
       if key == job.marker or not redis.acl_check_cmd('MOVE', key, 0) then return nil end
     end
@@ -253,14 +261,15 @@ end
 for _, pair in ipairs(job.pairs) do
   local staging, target = pair.staging, pair.target
   local old, new = staging, target
+  exceptions = {}
   if not is_batch then on(staging, 'UNLINK', job.marker) end
   if pair.swap then -- the current keys are fewer, so they are the ones that move
     call('SWAPDB', staging, target)
     old, new = target, staging
   end
-  local names = is_batch and {unpack(ARGV, 3)} or on(staging, 'KEYS', '*')
+  local names = is_batch and {unpack(ARGV, 3)} or names_in(staging)
   for _, key in ipairs(names) do on(staging, 'MOVE', key, target) end
-  local left = is_batch and names or on(staging, 'KEYS', '*')
+  local left = is_batch and names or names_in(staging)
   if not is_batch or on(staging, 'EXISTS', unpack(names)) > 0 then
     for _, key in ipairs(left) do
       if on(staging, 'EXISTS', key) == 1 then
@@ -270,12 +279,8 @@ for _, pair in ipairs(job.pairs) do
       end
     end
   end
+  on(job.receipts_database, 'APPEND', job.receipts, pair.receipt .. table.concat(exceptions) .. '\n')
 end
 
-if not is_batch then
-  local left = job.left + #dropped
-  on(first, 'HSET', job.marker, 'owner', job.token, 'done', job.request, 'left', left)
-elseif #dropped > 0 then
-  on(first, 'HSET', job.marker, 'left', (on(first, 'HGET', job.marker, 'left') or 0) + #dropped)
-end
-return {merged, copied, unmerged, renamed, dropped, raised, excerpts}
+if not is_batch then on(first, 'HSET', job.marker, 'owner', job.token) end
+return {merged, copied, unmerged, renamed, dropped, failures, excerpts}

@@ -6,10 +6,15 @@ import contextlib
 from typing import Final, NamedTuple
 
 from protocol.errors import CommandError
-from protocol.settings.words import text_of
+from protocol.settings.words import bytes_of
 from shardctl.common.client import Client
 from shardctl.common.status import parse_info
-from shardctl.undo.plan import Transfer, batched
+from shardctl.migrate.search import definitions
+from shardctl.undo.plan import Transfer, UndoError, batched
+from shards.keyspace.keyspace import Keyspace
+from shards.modules.search.index.documents import passes_filter, read_indexed
+from shards.modules.search.index.index import Index
+from shards.modules.search.schema.parser import parse_create
 
 MARGIN: Final = 1.05
 """Safety factor for sizes, since a value may take more memory on the server than in shardctl."""
@@ -37,38 +42,51 @@ def read_room(client: Client) -> Room:
     return room
 
 
-def index_bytes(client: Client, transfer: Transfer, new_indexes: set[str], free_bytes: int) -> int:
-    """Estimate by how much the backup's search indexes will grow on the server.
+def index_bytes(
+    client: Client, transfer: Transfer, new_indexes: list[list[str]], free_bytes: int
+) -> int:
+    """Estimate by how much the server's search indexes will grow. Raises UndoError.
 
     Keys are indexed only after the commit, which is too late to refuse them, so they are indexed
-    here first. `new_indexes` names the indexes that will also cover the keys that exist now.
+    here first. `new_indexes` has the FT.CREATE commands that the undo adds, whose indexes will also
+    cover the keys that exist now.
     """
-    keyspace, catalog = transfer.values.keyspace, transfer.values.context.search
-    if catalog is None or not catalog.indexes or transfer.target or transfer.values.database:
+    if transfer.target:  # only database 0 has indexes
         return 0
-    from shards.modules.search.index.documents import passes_filter, read_indexed
-    from shards.modules.search.index.index import Index
-
-    total, existing = 0, client.call("FT._LIST")
+    client.call("SELECT", "0")
+    commands = list(new_indexes)
+    for name, command in definitions(client):
+        if command is None:
+            raise UndoError(f"it needs FT.INFO to tell how much the index {name!r} will grow")
+        commands.append(command)
+    if not commands:
+        return 0
+    total, keyspace = 0, transfer.values.keyspace
     added = set(transfer.keys).difference(transfer.conflicts).union(transfer.renamed)
-    for name, original in catalog.indexes.items():
-        if not (is_new := text_of(name) in new_indexes) and text_of(name) not in existing:
-            continue
-        index, size, done = Index(definition := original.definition), 0, 0
-        keys = [
-            key
-            for key in (added.union(transfer.equal, transfer.conflicts) if is_new else added)
-            if transfer.name(key).startswith(definition.prefixes)
-        ]
-        for batch in batched(keys):
-            for key in batch:
-                with contextlib.suppress(CommandError):  # the server skips such a key too
-                    document = read_indexed(keyspace, definition, key)
-                    if document is not None and passes_filter(keyspace, definition, key):
-                        index.put(key, document)
-            done += len(batch)
-            size = index.memory() * len(keys) // done
-            if size * SAMPLE_MARGIN * len(catalog.indexes) < free_bytes:
-                break
-        total += size
+    present = added.union(transfer.equal, transfer.conflicts, transfer.resolved)
+    keyspace.swap(0, transfer.values.database)
+    try:
+        for command in commands:
+            index = Index(parse_create([*map(bytes_of, command)]))
+            keys = present if command in new_indexes else added
+            covered = [x for x in keys if transfer.name(x).startswith(index.definition.prefixes)]
+            total += _filled(index, keyspace, covered, free_bytes // len(commands))
+    finally:
+        keyspace.swap(0, transfer.values.database)
     return total
+
+
+def _filled(index: Index, keyspace: Keyspace, keys: list[bytes], free_bytes: int) -> int:
+    """Return the size that an empty index would have with `keys`."""
+    size = done = 0
+    for batch in batched(keys):
+        for key in batch:
+            with contextlib.suppress(CommandError):  # the server skips such a key too
+                document = read_indexed(keyspace, index.definition, key)
+                if document is not None and passes_filter(keyspace, index.definition, key):
+                    index.put(key, document)
+        done += len(batch)
+        size = index.memory() * len(keys) // done
+        if size * SAMPLE_MARGIN < free_bytes:
+            break
+    return size

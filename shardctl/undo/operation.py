@@ -14,9 +14,10 @@ from shardctl.backup.values import Values
 from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
-from shardctl.undo import staging
+from shardctl.undo import needs, staging
 from shardctl.undo.memory import MARGIN, index_bytes, read_room
 from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
+from shardctl.undo.receipts import Receipt, Receipts
 from shardctl.undo.renumbering import Renumbering, prefix_of
 from shardctl.undo.writer import Writer
 
@@ -33,6 +34,7 @@ class Result:
     rejected: int = 0
     merged: int = 0
     renamed: int = 0
+    earlier: int = 0  # of `kept`: the keys that earlier runs have resolved
     # The (database, key) of each key whose backup value was not restored, or only in part.
     conflicts: list[tuple[int, str]] = field(default_factory=list)
 
@@ -42,8 +44,8 @@ class Result:
         self.merged += commit.merged
         self.renamed += commit.set_aside + commit.copied
         self.conflicts += ((database, key) for database, key in commit.dropped)
-        for key, current, larger in commit.raised:
-            click.echo(printable(f"Raised {key!r} from {current} to {larger}."), err=True)
+        for key, error in commit.failures[:NAMED_KEYS_MAX]:
+            click.echo(printable(f"Could not merge {key!r}: {error}"), err=True)
         for key in commit.excerpts:
             note = f"{key!r} has only the fields that differ: the value was too large to copy."
             click.echo(printable(note), err=True)
@@ -65,43 +67,58 @@ class Operation:
     Every method may raise OSError, ServerError or UndoError.
     """
 
-    def __init__(self, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy):
+    _stored: Receipts  # set by `plan`
+
+    def __init__(
+        self, point: str, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy
+    ):
         """Prepare to restore `targets`, pairs of (backup database, database number on the server).
 
         The server's empty databases may be used as temporary space, except those in `reserved`,
-        which the application may need.
+        which the application may need. `point` identifies the backup's point in time.
         """
         self._targets, self._policy = targets, policy
+        self._receipts = {target: Receipt(point, values, target) for values, target in targets}
         self._reserved = [*reserved, *(target for _, target in targets)]
         self.transfers: list[Transfer] = []
         self._pairs: list[tuple[int, Transfer]] = []  # (staging database, transfer)
         self._why_unstaged = ""
         self._memory = ""
-        self.new_indexes: set[str] = set()  # the search indexes that the undo creates
+        self.new_indexes: list[list[str]] = []  # the FT.CREATE commands that the undo runs
+        self._unwritten: list[str] = []  # lines for the receipts
 
     @property
     def conflicts(self) -> list[tuple[int, str]]:
         return [(one.target, text_of(key)) for one in self.transfers for key in one.conflicts]
 
     def plan(self, client: Client, *, advance_counters: bool = False) -> None:
-        policy = self._policy
+        policy, self._stored = self._policy, Receipts(client)
+        self._unwritten = [f"{one.id} forget" for one in self._receipts.values() if policy.again]
         self.transfers = [Transfer(values, target) for values, target in self._targets]
         for one in self.transfers:
             if not staging.has_database(client, one.target):
                 raise UndoError(f"the server has no database {one.target}. Use --into-db")
-            one.renumberings = read_counters(
-                client, one.values, one.target, policy, advance=advance_counters
-            )
+            receipt = self._receipts[one.target]
+            receipt.replay([] if policy.again else self._stored.lines, one)
+            for ids in read_counters(client, one, policy, advance=advance_counters):
+                one.renumber(ids)
+                self._unwritten.append(receipt.ids_line(ids))
             compare(client, one, policy)
+            if one.equal:
+                self._unwritten.append(receipt.keys_line(one.equal))
         known = {each.counter for one in self.transfers for each in one.renumberings}
         for counter in set(policy.counters) - known:
             raise UndoError(f"the backup has no counter {text_of(counter)!r} such as 'jobs:id'")
         if len({*map(prefix_of, known)}) < len(known):
             raise UndoError("two counters number the same keys. Name only the one that issues IDs")
         wanted = [one for one in self.transfers if one.keys]
+        lacking = needs.missing(client, needs.TO_STAGE)
         spare = staging.spare_databases(client, self._reserved)
+        if self._stored.database is None:  # leave enough databases for staging in later runs
+            targets = [one.target for one in self.transfers]
+            self._stored.database = [*spare[len(targets) :], *targets, 0][0]
         self._pairs = list(zip(spare, wanted, strict=False))
-        self._why_unstaged = ""
+        self._why_unstaged = lacking and f"the server does not allow {lacking}"
         if len(spare) < len(wanted):
             self._why_unstaged = "the server has too few unused databases"
             if policy.mode == "merge":
@@ -116,6 +133,8 @@ class Operation:
                     f"{human(room.free_bytes)}. Make room, or choose keys with --match"
                 )
             self._why_unstaged = "there is no memory for both the old and the new values"
+        if self._why_unstaged and any(one.rewriter(key) for one in wanted for key in one.keys):
+            raise UndoError(f"the keys cannot be renumbered, because {self._why_unstaged}")
         self._memory = (
             f"They need about {human(size)}; {room.limit} leaves {human(room.free_bytes)}."
         )
@@ -128,6 +147,12 @@ class Operation:
                 f"  database {one.values.database}: {len(one.keys):,} keys to write{into}, "
                 f"{len(one.equal):,} unchanged"
             )
+        if earlier := sum(one.earlier for one in self.transfers):
+            yield (
+                f"Earlier runs have resolved {earlier:,} keys, which stay as they are now, even if "
+                "deleted. To restore them a second time, pass --again."
+            )
+        yield f"The receipt goes to the key {self._stored.key} in database {self._stored.database}."
         yield self._memory
         if self._why_unstaged or not staging.fits_one_commit(self.transfers, policy):
             yield GRADUAL.format(self._why_unstaged or BUSY)
@@ -145,8 +170,6 @@ class Operation:
         fate = {"keep": "kept", "overwrite": "REPLACED", "merge": "merged if possible"}[policy.mode]
         aside = f", and the backup's values get the prefix {text_of(policy.prefix)!r}"
         yield f"Keys that exist will be {fate}{aside if policy.prefix else ''}."
-        if conflicts and policy.mode == "merge":
-            yield "Of two integers the larger stays, even if it is the backup's."
         if conflicts and policy.mode == "keep" and not policy.prefix:
             yield "To lose neither value, use --merge, --rename-conflicts or --into-db instead."
         for counter in self._restarted_counters() if after_flush else ():
@@ -165,30 +188,34 @@ class Operation:
                 if any(map(ids.is_numbered, one.values.keyspace.keys(one.values.database))):
                     yield counter
 
-    def run(self, client: Client, request: str, result: Result) -> None:
-        self.new_indexes = set()  # they exist by now
+    def run(self, client: Client, result: Result) -> None:
+        if staging.leftovers(client) or Receipts(client).lines != self._stored.lines:
+            raise UndoError("another undo or a flush has outdated the plan. Repeat this one")
+        self.new_indexes = []  # they exist by now
         if self._policy.counters:  # from here on, the application's new IDs cannot collide
             self.plan(client, advance_counters=True)
+        self._stored.add(client, self._unwritten)
         for one in self.transfers:
             result.restored += len(one.keys) - sum(map(one.renamed.__contains__, one.keys))
-            result.kept += len(one.equal) + len(one.kept)
+            result.kept += len(one.equal) + len(one.kept) + one.earlier
+            result.earlier += one.earlier
             result.expired += one.expired
             result.renamed += len(one.renamed)
             result.conflicts += ((one.target, text_of(key)) for key in one.kept)
         if self._why_unstaged:
-            self._write_in_place(Writer(client), result)
+            writer = Writer(client)
+            for one in self.transfers:
+                self._write_in_place(writer, one, result)
         elif self._pairs:
-            area = staging.Staging(client, self._pairs, self._policy)
+            area = staging.Staging(client, self._pairs, self._policy, self._stored)
             try:
-                self._stage_and_commit(area, Writer(client), request, result)
+                self._stage_and_commit(area, Writer(client), result)
             except BaseException:
                 with contextlib.suppress(*CLIENT_ERRORS):
                     area.abandon()
                 raise
 
-    def _stage_and_commit(
-        self, area: staging.Staging, writer: Writer, request: str, result: Result
-    ) -> None:
+    def _stage_and_commit(self, area: staging.Staging, writer: Writer, result: Result) -> None:
         area.claim()
         for database, one in self._pairs:
             keys = ((one.name(key), one.memory(key), one.commands(key)) for key in one.keys)
@@ -199,8 +226,9 @@ class Operation:
                 with contextlib.suppress(ServerError):  # an ACL may deny the key altogether
                     writer.client.call("UNLINK", name)  # remove a partly written value
                 self._reject(result, one, name, error)
+            one.keys = [key for key in one.keys if one.name(key) not in rejected]
         writer.check_memory(0)
-        for commit in area.commit(request, len(result.conflicts) + result.rejected):
+        for commit in area.commit(self._receipt):
             result.count(commit)
             writer.await_replicas()
         for _ in area.invalidate_caches():
@@ -209,25 +237,34 @@ class Operation:
         if area.is_gradual and staging.fits_one_commit(self.transfers, self._policy):
             click.echo(GRADUAL.format(BUSY), err=True)
 
-    def _write_in_place(self, writer: Writer, result: Result) -> None:
+    def _receipt(self, transfer: Transfer, keys: list[bytes]) -> str:
+        return self._receipts[transfer.target].keys_line(keys, self._policy.prefix)
+
+    def _write_in_place(self, writer: Writer, one: Transfer, result: Result) -> None:
         options = [b"REPLACE"] if self._policy.mode == "overwrite" else []
-        for one in self.transfers:
-            replaced = set(one.conflicts if options else ())
-            keys = (
-                (
-                    one.name(key),
-                    0 if key in replaced else one.memory(key),
-                    [one.values.restore_command(key, one.name(key)) + options],
-                )
-                for key in one.keys
+        replaced = set(one.conflicts if options else ())
+        by_name = {one.name(key): key for key in one.keys}
+
+        def record(names: list[bytes]) -> None:
+            if names:
+                self._stored.add(writer.client, [self._receipt(one, [by_name[x] for x in names])])
+                writer.client.call("SELECT", str(one.target))
+
+        keys = (
+            (
+                name,
+                0 if key in replaced else one.memory(key),
+                [one.values.restore_command(key, name) + options],
             )
-            for name, error in writer.write(one.target, keys).items():
-                if str(error).startswith("BUSYKEY"):
-                    self._uncount(result, one, name)
-                    result.kept += 1
-                    result.conflicts.append((one.target, text_of(name)))
-                else:
-                    self._reject(result, one, name, error)
+            for name, key in by_name.items()
+        )
+        for name, error in writer.write(one.target, keys, on_written=record).items():
+            if str(error).startswith("BUSYKEY"):
+                self._uncount(result, one, name)
+                result.kept += 1
+                result.conflicts.append((one.target, text_of(name)))
+            else:
+                self._reject(result, one, name, error)
 
     def _uncount(self, result: Result, transfer: Transfer, name: bytes) -> None:
         is_renamed = transfer.renamed.get(name.removeprefix(self._policy.prefix)) == name

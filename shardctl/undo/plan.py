@@ -38,6 +38,7 @@ class Policy:
     prefix: bytes = b""  # if set, a backup value that loses a conflict is restored as prefix + key
     patterns: tuple[bytes, ...] = ()
     counters: tuple[bytes, ...] = ()
+    again: bool = False  # ignore what earlier runs have restored
 
 
 @dataclass(slots=True)
@@ -56,6 +57,15 @@ class Transfer:
     expired: int = 0
     existing: int = 0  # the number of keys in the target database
     replaced_bytes: int = 0
+    resolved: set[bytes] = field(default_factory=set)  # by earlier runs (see receipts.py)
+    spent: set[bytes] = field(default_factory=set)  # restored in part, so never to be added again
+    earlier: int = 0  # how many of the wanted keys are in `resolved`
+
+    def renumber(self, ids: Renumbering) -> None:
+        """Use new IDs from now on, also for the keys that an earlier run gave their old ones."""
+        self.renumberings.append(ids)
+        self.spent |= self.resolved & ids.collections
+        self.resolved = {key for key in self.resolved - ids.collections if ids.name(key) == key}
 
     def name(self, key: bytes) -> bytes:
         for one in self.renumberings:
@@ -91,19 +101,23 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 
 
 def read_counters(
-    client: Client, values: Values, target: int, policy: Policy, *, advance: bool
+    client: Client, transfer: Transfer, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
     """Return a `Renumbering` for each ID counter, such as `jobs:id`, that --renumber names.
 
-    Each counter is read from the backup (`values`) and from the server's database `target`.
-    Counters that the backup lacks are skipped. With `advance`, also increase the server's counters
-    to reserve new IDs for the restored keys.
+    Counters are skipped if the backup lacks them, or if an earlier run has chosen their new IDs.
+    With `advance`, also increase the server's counters to reserve new IDs for the restored keys.
     """
-    client.call("SELECT", str(target))
-    found = []
+    client.call("SELECT", str(transfer.target))
+    values, found, known = transfer.values, [], {one.counter for one in transfer.renumberings}
     for counter in policy.counters:
-        if (count := counter_value(values, counter)) is None:
+        if counter in known or (count := counter_value(values, counter)) is None:
             continue
+        if counter in transfer.resolved:
+            raise UndoError(
+                f"an earlier run has restored {text_of(counter)!r} and its keys with their old "
+                "IDs. Leave out --renumber, or use --into-db"
+            )
         issued = client.call("GET", counter) or "0"
         if not COUNT.fullmatch(bytes_of(issued)):
             raise UndoError(f"{text_of(counter)!r} is not a counter on the server")
@@ -122,11 +136,15 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
     values = transfer.values
     client.call("SELECT", str(transfer.target))
     transfer.existing, now_ms = client.call("DBSIZE"), int(client.call("TIME")[0]) * 1000
-    wanted = []
+    wanted, advanced = [], {one.counter for one in transfer.renumberings}
     for key in values.keyspace.keys(values.database):
         if policy.patterns and not any(match(one, key) for one in policy.patterns):
             continue
-        if 0 < values.deadline_ms(key) <= now_ms:
+        if key in transfer.resolved:
+            transfer.earlier += 1
+        elif key in advanced:  # it already counts the backup's IDs
+            transfer.equal.append(key)
+        elif 0 < values.deadline_ms(key) <= now_ms:
             transfer.expired += 1
         else:
             wanted.append(key)
@@ -142,17 +160,19 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
         else:
             transfer.conflicts.append(key)
             transfer.replaced_bytes += size if policy.mode == "overwrite" else 0
-    transfer.conflicts.sort()
+    spent = set() if policy.mode == "overwrite" else transfer.spent.intersection(wanted) - skipped
+    transfer.conflicts = sorted(spent.union(transfer.conflicts))
     transfer.counters = _counters(client, transfer)
-    if policy.mode == "keep" and policy.prefix:
-        transfer.renamed = {key: policy.prefix + key for key in transfer.conflicts}
-        for key, _, is_equal in _existing(client, transfer, transfer.conflicts, policy):
+    losers = transfer.conflicts if policy.mode == "keep" else sorted(spent)
+    if policy.prefix:
+        transfer.renamed = {key: policy.prefix + key for key in losers}
+        for key, _, is_equal in _existing(client, transfer, losers, policy):
             if not is_equal:
                 raise _taken(transfer.name(key))
             skipped.add(key)
-    elif policy.mode == "keep":
-        transfer.kept = transfer.conflicts
-        skipped.update(transfer.kept)
+    else:
+        transfer.kept = losers
+        skipped.update(losers)
     transfer.keys = [key for key in wanted if key not in skipped]
     transfer.keys.sort(key=transfer.rank)
     for key in transfer.keys if transfer.renamed else ():

@@ -55,6 +55,7 @@ class Renumbering:
 
     def __init__(self, values: Values, counter: bytes, issued: int) -> None:
         self.counter, self.count = counter, counter_value(values, counter) or 0  # as in the backup
+        self.issued = issued
         # IDs from 1 to `last` are increased by `offset`.
         self.last, self.offset = min(issued, self.count), max(issued, self.count)
         self._values, self._prefix = values, prefix_of(counter)

@@ -10,10 +10,8 @@ records what the undo is doing there:
     owner   the undo's client name. Once that client disconnects, another undo may clear the keys.
     token   a copy of `owner`. Deleting this field makes a commit that is still in flight fail.
     keys:N  until the commit: digests of the staged key names, in chunks numbered from 0
-    begun   during a merge in batches: identifies the undo request, so that a rerun continues it
-    target  with `begun`: the database that the keys go to
-    done    after the commit: identifies the undo request that was committed
-    left    with `begun` or `done`: how many keys of the backup were not restored
+
+Up to 0.5.0, which kept no receipts, the field `begun` or `done` marked a commit.
 """
 
 from __future__ import annotations
@@ -22,16 +20,16 @@ import itertools
 import json
 import uuid
 from bisect import bisect_left
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
 from protocol.settings.words import bytes_of
 from shardctl.backup.staged_keys import MARKER, fingerprint, split_fingerprints
-from shardctl.common.client import Client, ServerError, checked
+from shardctl.common.client import Client, ServerError
 from shardctl.common.status import parse_clients, parse_info, take_keyspace
-from shardctl.undo.plan import WRITE_ORDER, Policy, Transfer, UndoError, batched, scan
+from shardctl.undo.plan import Policy, Transfer, UndoError, batched, scan
+from shardctl.undo.receipts import Receipts
 
 DELETED: Final = "the staged keys were deleted"
 """Must match the error in commit.lua, which the script returns before it changes anything."""
@@ -53,15 +51,6 @@ MERGED_BYTES_MAX: Final = 64 << 20
 CONFLICT_COST_IN_MOVES: Final = {"keep": 10, "overwrite": 10, "merge": 100}
 BATCH_KEYS: Final = {"keep": 1000, "overwrite": 1000, "merge": 100}
 SCRIPT: Final = resources.files(__package__).joinpath("commit.lua").read_text()
-BEGIN_SCRIPT: Final = """
-for at = 3, #ARGV, 2 do
-  redis.call('SELECT', ARGV[at])
-  if redis.call('EXISTS', KEYS[1]) == 1 then
-    local left = at == 3 and ARGV[2] or 0
-    redis.call('HSET', KEYS[1], 'begun', ARGV[1], 'target', ARGV[at + 1], 'left', left)
-  end
-end
-"""
 TOUCH_SCRIPT: Final = """
 local words = {}
 for at, key in ipairs(KEYS) do words[2 * at - 1], words[2 * at] = key, '' end
@@ -78,7 +67,7 @@ class Committed(NamedTuple):
     unmerged: int
     set_aside: int  # unmerged keys whose backup value was saved under another name
     dropped: list[tuple[int, str]]  # the keys that lack some or all of the backup's value
-    raised: list[tuple[str, str, str]]  # (key, server's integer, backup's larger integer)
+    failures: list[tuple[str, str]]  # (key, the error that prevented its merge)
     excerpts: list[str]  # the saved copies that have only the differing fields
 
 
@@ -97,13 +86,13 @@ def spare_databases(client: Client, reserved: Iterable[int]) -> list[int]:
     """
     count = bisect_left(range(DATABASES_MAX), True, key=lambda one: not has_database(client, one))
     client.call("SELECT", "0")
-    selected = {int(one["db"]) for one in parse_clients(client.call("CLIENT", "LIST"))}
+    selected = {int(one["db"]) for one in parse_clients(client.optional("CLIENT", "LIST") or "")}
     return sorted({*range(1, count)} - {*take_keyspace(client), *selected, *reserved})[::-1]
 
 
 def _marker(client: Client, database: int) -> dict[str, str]:
     client.call("SELECT", str(database))
-    names = "owner", "begun", "target", "done", "left"
+    names = "owner", "begun", "done"
     fields = ((name, client.call("HGET", MARKER, name)) for name in names)
     return {name: value for name, value in fields if value is not None}
 
@@ -128,7 +117,7 @@ def _in_use(database: int) -> UndoError:
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
     """Find the databases in which interrupted undos have left temporary keys.
 
-    Map each database's number to the undo's status, in the form that `revoke` returns. Raises
+    Map each database's number to the main fields of its marker. Raises
     UndoError if another undo is still running.
     """
     markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
@@ -143,16 +132,11 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
     return found
 
 
-def revoke(client: Client, database: int) -> dict[str, str]:
-    """Stop the undo that has temporary keys in `database` from committing them.
-
-    Return that undo's status, or {} if there is no such undo. "owner" is its client name. If it has
-    already committed, "done" identifies its request, and "left" is the number of keys that it did
-    not restore.
-    """
+def discard(client: Client, database: int, staged: set[bytes]) -> None:
+    """Like `clear`, but first stop the undo that has staged the keys from committing them."""
     client.call("SELECT", str(database))
     client.call("HDEL", MARKER, "token")  # even a commit that is in flight now fails
-    return _marker(client, database)
+    clear(client, database, staged)
 
 
 def clear(client: Client, database: int, staged: set[bytes]) -> None:
@@ -185,8 +169,10 @@ class Staging:
     method may raise OSError, ServerError or UndoError.
     """
 
-    def __init__(self, client: Client, pairs: list[tuple[int, Transfer]], policy: Policy) -> None:
-        self._client, self._pairs, self._policy = client, pairs, policy
+    def __init__(
+        self, client: Client, pairs: list[tuple[int, Transfer]], policy: Policy, receipts: Receipts
+    ) -> None:
+        self._client, self._pairs, self._policy, self._receipts = client, pairs, policy, receipts
         self._token = f"shardctl-undo-{uuid.uuid4().hex}"
         self._claimed: list[int] = []
         self._staged: dict[int, set[bytes]] = {}  # fingerprints, by database
@@ -224,22 +210,23 @@ class Staging:
         if self._client.call("HGET", MARKER, "token") != self._token:
             raise UndoError(f"{DELETED}, perhaps by another flush")
 
-    def commit(self, request: str, left: int) -> Iterator[Committed]:
+    def commit(self, receipt: Callable[[Transfer, list[bytes]], str]) -> Iterator[Committed]:
         """Move the staged keys to their real databases, and yield the result of each step.
 
         All keys move in one atomic step, or in batches if that would block the server for too long.
-
-        `request` identifies this undo, and `left` is the number of keys that it has skipped so far.
-        Both are saved on the server, so that a rerun can tell that the commit has happened.
+        `receipt` returns the line that a step must record for these keys of a transfer.
         """
-        pairs = [(database, one.target) for database, one in self._pairs]
         # If batches are needed, sets, sorted sets, streams and lists go last, because they may be
         # queues that refer to other keys. The second pass tries to move those in one atomic step.
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]
+            pairs = [
+                (at, one.target, receipt(one, [x for x in one.keys if not is_queue or one.rank(x)]))
+                for at, one in self._pairs
+            ]
             self._is_committing = True
             try:
-                reply = self._run(pairs, [], request=request, left=left, sizes=sizes)
+                reply = self._run(pairs, [], sizes=sizes)
             except ServerError as error:
                 if IN_USE in str(error):
                     self._is_committing = False
@@ -253,36 +240,11 @@ class Staging:
                 yield Committed(*reply)
                 return
             self._is_committing, self.is_gradual = False, True
-            if self._policy.mode == "merge":  # starting again would merge some keys twice
-                numbers = map(str, itertools.chain([left], *pairs))
-                self._client.call("EVAL", BEGIN_SCRIPT, "1", MARKER, request, *numbers)
             for database, one in self._pairs:
                 keys = (key for key in one.keys if (one.rank(key) > 0) == is_queue)
-                for names in batched(map(one.name, keys), BATCH_KEYS[self._policy.mode]):
-                    batch = Committed(*self._run([(database, one.target)], names))
-                    left += len(batch.dropped)
-                    yield batch
-
-    def resume(self, markers: dict[int, dict[str, str]]) -> Iterator[tuple[int, Committed]]:
-        """Take over a merge that stopped between batches, in place of `claim` and `commit`.
-
-        `markers` comes from `leftovers`. Yield each batch's number of keys and its result.
-        """
-        client, waiting = self._client, defaultdict(list)
-        client.call("CLIENT", "SETNAME", self._token)
-        for database in markers:
-            staged = self._staged[database] = read_fingerprints(client, database)
-            client.call("HSET", MARKER, "owner", self._token, "token", self._token)
-            self._claimed.append(database)
-            for names in batched({x for page in scan(client) for x in page}):
-                kinds = checked(client.call_all([[b"TYPE", name] for name in names]))
-                for name, kind in zip(names, kinds, strict=True):
-                    if fingerprint(name) in staged:
-                        waiting[WRITE_ORDER.get(bytes_of(kind), 0), database].append(name)
-        for (_, database), keys in sorted(waiting.items()):
-            pair = database, int(markers[database]["target"])
-            for names in batched(keys, BATCH_KEYS["merge"]):
-                yield len(names), Committed(*self._run([pair], names))
+                for batch in batched(keys, BATCH_KEYS[self._policy.mode]):
+                    pair = database, one.target, receipt(one, batch)
+                    yield Committed(*self._run([pair], [*map(one.name, batch)]))
 
     def _checked_size(self, database: int) -> int:
         """Return the key count of a database in which restored keys are being staged.
@@ -319,26 +281,23 @@ class Staging:
                 clear(self._client, database, self._staged[database])
 
     def abandon(self) -> None:
-        """Delete this undo's temporary keys after a failure, using a new connection.
-
-        If the commit has succeeded or a merge has begun, leave everything for the next run to find.
-        """
+        """Delete this undo's temporary keys after a failure, using a new connection."""
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:
                 # A missing marker means a flush or a commit. A commit may have swapped the
                 # application's keys into this database, and those must not be deleted.
                 owner = _marker(client, database).get("owner")
                 if owner == self._token or (owner is None and not self._is_committing):
-                    if revoke(client, database).keys() & {"begun", "done"}:
-                        return
-                    clear(client, database, self._staged[database])
+                    discard(client, database, self._staged[database])
 
-    def _run(self, pairs: list[tuple[int, int]], names: list[bytes], **extra: object) -> Any:
+    def _run(self, pairs: list[tuple[int, int, str]], names: list[bytes], **extra: object) -> Any:
         job = {
             "marker": MARKER,
             "token": self._token,
             "mode": self._policy.mode,
-            "pairs": [{"staging": one, "target": target} for one, target in pairs],
+            "pairs": [{"staging": at, "target": to, "receipt": line} for at, to, line in pairs],
+            "receipts": self._receipts.key,
+            "receipts_database": self._receipts.database,
             "moves": COMMIT_MOVES_MAX,
             "conflict_cost": CONFLICT_COST_IN_MOVES[self._policy.mode],
             "swap_above": SWAP_ABOVE_KEYS,

@@ -41,11 +41,13 @@ class Writer:
         database: int,
         keys: Iterable[tuple[bytes, int, Iterable[Command]]],
         check: Callable[[], None] = lambda: None,
+        on_written: Callable[[list[bytes]], None] = lambda _: None,
     ) -> dict[bytes, ServerError]:
         """Write `keys` to `database`, and return the error for each key that was rejected.
 
         Each item of `keys` is (name, bytes of server memory needed, commands that create the key).
         `check` is called before each batch of commands, and may raise to stop the writing.
+        `on_written` is called after it, with the names of the commands that succeeded.
         """
         rejected: dict[bytes, ServerError] = {}
         names: list[bytes] = []
@@ -63,6 +65,7 @@ class Writer:
             self.check_memory(needed)
             for name, reply in zip(names, self.client.call_all(batch), strict=True):
                 record(name, reply)
+            on_written([name for name in names if name not in rejected])
             self.await_replicas()
             names.clear()
             batch.clear()
@@ -77,6 +80,7 @@ class Writer:
                 if (length := sum(map(len, command))) >= LARGE_COMMAND_BYTES:
                     send()
                     record(name, self._send_large(database, command))
+                    on_written([] if name in rejected else [name])
                     continue
                 names.append(name)
                 batch.append(command)

@@ -14,6 +14,7 @@ from shardctl.backup.archive.link import Link
 from shardctl.backup.archive.reader import Archive
 from shardctl.backup.archive.stores import ArchiveError, open_store
 from shardctl.backup.point_in_time import Dataset
+from shardctl.undo import receipts
 from tests.support.backups import covered_second, following, run
 from tests.support.patience import until
 from tests.support.replicas import await_info, await_sync, call, follow, full_syncs, info
@@ -74,6 +75,7 @@ def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start,
         assert call(server, "GET", "d") == b"$5\r\nsince\r\n"
         until(lambda: b"doc:1" in call(server, "FT.SEARCH", "alias", "shoe"))
         run(*undo, "--before-flush", "--overwrite", "--yes", "--wait", 0)
+        send(server, f"SELECT 13; DEL {receipts.KEY}")
         assert call(server, "DEBUG", "DIGEST") == digest
         for source in (archive, server.directory):
             run("restore", source, tmp_path / source.name, "--before-flush")
@@ -266,4 +268,5 @@ def test_undo_names_rejected_items_and_restores_the_rest(start, archive, tmp_pat
             assert text in output
         send(server, "FT.DROPINDEX taken; CONFIG SET proto-max-bulk-len 512mb")
         assert "Restored 2 keys, kept 3," in run(*undo)
+    send(server, f"SELECT 14; DEL {receipts.KEY}")
     assert call(server, "DEBUG", "DIGEST") == digest

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import click
@@ -22,9 +23,10 @@ from shardctl.backup.archive.objects import (
 )
 from shardctl.lifecycle.demo import SERVER, Demo
 from shardctl.storage.aof_import import aof_files, load
-from shardctl.undo import staging, writer
+from shardctl.undo import memory, operation, receipts, staging, writer
 from tests.support.backups import run
 from tests.support.patience import until
+from tests.support.replicas import running
 from tests.support.servers import Configuration, free_ports
 
 A, B = "a" * 40, "b" * 40
@@ -81,7 +83,12 @@ class Scene:
         return run(*words, code=code, answer=answer)
 
     def databases(self):
-        return {name: one["keys"] for name, one in self.client.info("keyspace").items()}
+        """Return the number of keys in each database, apart from the receipts."""
+        counts = {}
+        for name, one in self.client.info("keyspace").items():
+            with redis.Redis(port=self.port, db=int(name[2:])) as client:
+                counts[name] = one["keys"] - client.exists(receipts.KEY)
+        return {name: count for name, count in counts.items() if count}
 
 
 @pytest.fixture
@@ -152,6 +159,7 @@ def test_large_values_are_sent_in_pieces(scene, monkeypatch):
     digest = scene.flush_after(script)
     scene.client.config_resetstat()
     scene.undo()
+    scene.send(f"SELECT 14; DEL {receipts.KEY}")
     assert scene.digest() == digest
     assert scene.client.info("commandstats")["cmdstat_restore"]["calls"] == 1
     assert scene.client.hpexpiretime("h", "f7", "f8") == [LATER_MS, -1]
@@ -172,8 +180,8 @@ def test_conflicts_are_named_before_the_question_and_fail_the_command(scene):
     output = scene.undo("--json", "--yes", code=1)
     result, _ = json.JSONDecoder().raw_decode(output, output.index("{"))
     assert result["conflicts"] == [{"database": 0, "key": "queue"}]
-    for _ in range(2):
-        assert "renamed 1," in scene.undo("--rename-conflicts", "old:")
+    for again in (), ("--again",):
+        assert "renamed 1," in scene.undo("--rename-conflicts", "old:", *again)
     assert [scene.client.lrange(key, 0, -1) for key in ("old:queue", "queue")] == [[*"ab"], ["c"]]
     scene.send("RPUSH old:queue d")
     assert "'old:queue' is taken" in scene.undo("--rename-conflicts", "old:", code=1)
@@ -209,15 +217,13 @@ def test_a_merge_keeps_the_elements_of_both_sides(scene, either_direction, large
     )
     new = (
         f"RPUSH l c d; SADD s b; HSET h b 2 c new; HPEXPIREAT h {LATER_MS + 1} FIELDS 1 b"
-        f"; ZADD z 2 b; PEXPIREAT s {LATER_MS}; XADD x 2-1 f b; XGROUP CREATE x g $"
-        "; XGROUP CREATE x late $; MSET id 95 low 10 text new; SADD type a"
+        f"; ZADD z 2 b; PEXPIREAT s {LATER_MS}; XADD x 2-1 f b; XGROUP CREATE x g 0"
+        "; XGROUP CREATE x late 0; MSET id 95 low 10 text new; SADD type a"
     )
     scene.flush_after(f"{old}; {extra}" if larger == "old" else old)
     scene.send(f"{new}; {extra}" if larger == "new" else new)
     output, client = scene.undo("--merge", "--rename-conflicts", "old:"), scene.client
-    assert "Restored 3 keys, kept 0, merged 7, renamed 3," in output
-    assert "the larger stays" in output.partition("Write them")[0]
-    assert [x for x in output.splitlines() if "Raised" in x] == ["Raised 'id' from 95 to 900."]
+    assert "Restored 3 keys, kept 0, merged 5, renamed 5," in output
     assert "".join(client.lrange("l", 0, -1)) == {"old": "abeecd", "new": "abcdee"}[larger]
     assert (client.smembers("s"), client.zrange("z", 0, -1)) == ({*"abef"}, [*"abef"])
     assert client.hgetall("h") == {"a": "1", "b": "2", "c": "new", "e": "1", "f": "1"}
@@ -225,15 +231,10 @@ def test_a_merge_keeps_the_elements_of_both_sides(scene, either_direction, large
     assert (client.pexpiretime("l"), client.pexpiretime("s")) == (-1, LATER_MS)
     for group, ids in {"g": ["1-1", "2-1"], "late": ["2-1"]}.items():
         assert [id for id, _ in client.xreadgroup(group, "c", {"x": ">"})[0][1]] == ids
-    assert client.mget("id", "low", "text", "old:text", "old:type") == [
-        "900",
-        "10",
-        "new",
-        "old",
-        "1",
-    ]
+    assert client.mget("id", "low", "text") == ["95", "10", "new"]
+    assert client.mget("old:id", "old:low", "old:text", "old:type") == ["900", "3", "old", "1"]
     assert client.hget("old:h", "c") == "old"
-    assert scene.databases() == {"db0": 15}
+    assert scene.databases() == {"db0": 17}
 
 
 def test_a_value_too_large_to_copy_is_merged_and_its_differing_fields_are_set_aside(
@@ -350,7 +351,7 @@ def test_nothing_is_evicted_for_the_restored_keys(scene, monkeypatch):
     scene.undo()
     assert scene.databases() == {"db0": 200}
     scene.send("; ".join(f"SETRANGE old:{n} 0 y" for n in range(100)))
-    assert "no memory for both" in scene.undo("--overwrite")
+    assert "no memory for both" in scene.undo("--overwrite", "--again")
     assert scene.client.getrange("old:7", 0, 0) == "\0"
     assert scene.client.info("stats")["evicted_keys"] == 0
 
@@ -368,7 +369,7 @@ def test_an_interrupted_undo_is_finished_by_the_next(scene, monkeypatch, step, i
         monkeypatch.setattr(staging.Staging, "abandon", lambda _: None)
     assert "Repeat it" in scene.undo("--merge", code=3)
     assert scene.client.llen("queue") == (3 if step == "release" else 1)
-    assert ("db15" in scene.databases()) == (is_killed or step == "release")
+    assert ("db15" in scene.databases()) == is_killed
     until(lambda: "shardctl-undo" not in str(scene.client.client_list()))
     scene.undo("--merge")
     assert scene.client.lrange("queue", 0, -1) == [*"abc"]
@@ -449,7 +450,7 @@ def test_queues_come_last_if_the_keys_cannot_appear_together(scene, monkeypatch,
     with ThreadPoolExecutor(1) as pool:
         consumer = pool.submit(lambda: scene.client.blpop("queue", 60) and scene.client.dbsize())
         assert "cannot appear together" in scene.undo()
-        assert consumer.result() == 1504
+        assert consumer.result() == 1504 + (obstacle == "databases")  # with the receipts
     assert sum(scene.databases().values()) == 1504 + 15 * (obstacle == "databases")
 
 
@@ -563,8 +564,11 @@ def test_a_list_is_not_merged_twice(scene, since):
     assert scene.client.lrange("queue", 0, -1) == [*"abcad"]
     scene.send(since)
     digest = scene.digest()
-    assert "'queue'" in scene.undo("--merge", code=1).partition("incomplete")[2]
+    assert "Restored 0 keys, kept 1," in scene.undo("--merge")
     assert scene.digest() == digest
+    queue = scene.client.lrange("queue", 0, -1)
+    assert "'queue'" in scene.undo("--merge", "--again", code=1).partition("incomplete")[2]
+    assert scene.client.lrange("queue", 0, -1) == queue
 
 
 @pytest.mark.parametrize(
@@ -586,23 +590,29 @@ def test_a_key_is_unchanged_only_if_all_of_its_state_is(scene, mistake, query):
     scene.undo()
     expected = scene.client.execute_command(*query.split())
     scene.send(mistake)
-    scene.undo("--overwrite")
+    scene.undo("--overwrite", "--again")
     assert scene.client.execute_command(*query.split()) == expected
-    assert "0 keys to write, 4 unchanged" in scene.undo("--overwrite")
+    assert "0 keys to write, 4 unchanged" in scene.undo("--overwrite", "--again")
 
 
-@pytest.mark.parametrize("present", ["nothing", "index", "keys"])
-def test_search_indexes_count_towards_the_memory_needed(scene, present):
+@pytest.mark.parametrize("present", ["nothing", "index", "keys", "only index", "other database"])
+def test_search_indexes_count_towards_the_memory_needed(scene, monkeypatch, present):
+    def leave(megabytes):
+        def read_room(client):
+            return memory.read_room(client)._replace(free_bytes=megabytes << 20)
+
+        monkeypatch.setattr(operation, "read_room", read_room)
+
     index = "FT.CREATE i SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 4096 DISTANCE_METRIC L2"
     keys = "; ".join(f"HSET doc:{n} v {'A' * 16384}" for n in range(256))  # 4 MiB
-    scene.flush_after(f"{index}; {keys}")
-    scene.send({"nothing": "PING", "index": index, "keys": keys}[present])
-    until(lambda: not scene.client.info("memory")["lazyfree_pending_objects"])
-    limit = scene.client.info("memory")["used_memory"] + ((2 if present == "keys" else 6) << 20)
-    scene.client.config_set("maxmemory", limit)
-    assert "Make room" in scene.undo(code=1)
-    scene.client.config_set("maxmemory", limit + (6 << 20))
-    scene.undo()
+    first = {"only index": "PING", "other database": "SELECT 3"}.get(present, index)
+    options = ("--into-db", 0) * (present == "other database")
+    scene.flush_after(f"{first}; {keys}")
+    scene.send({"nothing": "PING", "keys": keys}.get(present, index))
+    leave(free := 2 if present == "keys" else 6)
+    assert "Make room" in scene.undo(*options, code=1)
+    leave(free + 6)
+    scene.undo(*options)
 
 
 def test_a_mistyped_id_does_not_select_an_earlier_flush(scene):
@@ -618,7 +628,7 @@ def test_only_one_counter_renumbers_a_prefix(scene):
     assert "same keys" in scene.undo(*merge, "q:pc", "--renumber", "q:id", code=1)
     assert "'q:id' looks like" in scene.undo(*merge, "q:pc", answer="n\n", code=1)
     assert scene.digest() == digest
-    assert "looks like" not in scene.undo(*merge, "q:id")
+    assert "looks like" not in scene.undo(*merge, "q:id", "--rename-conflicts", "old:")
 
 
 def test_renumbering_tells_the_ids_of_bullmq_from_its_other_numbers(scene):
@@ -663,7 +673,16 @@ def test_only_a_whole_undo_replaces_or_reports_a_changed_library(scene, options,
 
 
 @pytest.mark.parametrize(
-    ("old", "new"), [("", ""), ("TEXT", "TAG"), ("DIM 2", "DIM 3"), ("a:", "b:")]
+    ("old", "new"),
+    [
+        ("", ""),
+        ("TEXT", "TAG"),
+        ("DIM 2", "DIM 3"),
+        ("a:", "b:"),
+        ("x y", "x z"),
+        ("STOPWORDS 2 x y", ""),
+        ("SCHEMA", "NOFREQS SCHEMA"),
+    ],
 )
 def test_an_index_with_another_definition_is_reported(scene, old, new):
     index = (
@@ -681,3 +700,87 @@ def test_a_rejected_key_does_not_count_as_renamed(scene, monkeypatch):
     scene.send("SET a new")
     monkeypatch.setattr(values, "dump", lambda *_: b"invalid")
     assert "Restored 0 keys, kept 0, skipped" in scene.undo("--rename-conflicts", "old:", code=1)
+
+
+@pytest.mark.parametrize("way", ["move", "swap", "batches", "in place"])
+@pytest.mark.parametrize("option", ["--merge", "--overwrite"])
+def test_a_rerun_touches_only_the_unresolved_keys(scene, monkeypatch, way, option):
+    monkeypatch.setattr(staging, "SWAP_ABOVE_KEYS", 0 if way == "swap" else 10_000)
+    scene.flush_after("RPUSH done a; MSET job 1 same 1 n 1; RPUSH queue a; RPUSH late a")
+    scene.send("RPUSH queue b; SET same 1")
+    with monkeypatch.context() as patch:
+        if way == "batches":
+            patch.setattr(staging, "COMMIT_MOVES_MAX", 0)
+        elif way == "in place":
+            patch.setattr(staging, "spare_databases", lambda *_: [])
+        before(patch, click, "confirm", lambda *_: scene.send("RPUSH late b"))
+        scene.undo(code=1)
+    scene.send("DEL done job same; INCR n")
+    assert "resolved 4 keys" in scene.undo(option)
+    expected = ["a", "b"] if option == "--merge" else ["a"]
+    assert scene.client.lpop("queue", 9) == scene.client.lpop("late", 9) == expected
+    assert "Restored 0 keys, kept 6," in scene.undo(option)
+    assert (scene.databases(), scene.client.get("n")) == ({"db0": 1}, "2")
+    scene.undo("--again", "--overwrite")
+    assert scene.databases() == {"db0": 6}
+
+
+def test_a_receipt_holds_after_keys_expire_and_after_a_failover(scene):
+    soon = int(time.time() * 1000) + 1000
+    put(scene.backup, snapshot_stem(A, 0, 1000), EMPTY_RDB)
+    script = f"SET a 1 PXAT {soon}; MSET b 1 c 1; PEXPIREAT b {soon}; FLUSHALL"
+    end = put_stream(scene.backup, A, 0, 1, script)
+    scene.undo()
+    (scene.backup / Branch(end, B, A).name).touch()
+    put_stream(scene.backup, B, end, 3, "SET later 1")
+    scene.send("DEL c")
+    until(lambda: not scene.client.exists("a", "b"))
+    for which in (), ("--flush", f"{A[:8]}-{end}"):
+        assert "Restored 0 keys" in scene.undo(*which)
+
+
+def test_a_partly_merged_value_is_not_merged_again(scene):
+    scene.flush_after("ZADD due 1 a 1 b")
+    scene.send("ZADD due 2 a")
+    for consume in "ZREM due b", "DEL due", "PING":
+        scene.undo("--merge", code=1)
+        scene.send(consume)
+        assert scene.client.zscore("due", "b") is None
+    scene.undo("--merge", "--rename-conflicts", "old:")
+    assert scene.client.keys() == ["old:due"]
+
+
+@pytest.mark.parametrize("first", [(), ("--merge", "--renumber", "q:id", "--match", "q:[12]")])
+def test_jobs_are_renumbered_once(scene, first):
+    scene.flush_after("MSET q:id 3 q:1 a q:2 b q:3 c; RPUSH q:wait 1 2 3")
+    scene.send("MSET q:id 1 q:1 d; RPUSH q:wait 1")
+    scene.undo(*first, code=int(not first))
+    id = scene.client.incr("q:id")
+    scene.send(f"SET q:{id} e; RPUSH q:wait {id}")
+    scene.undo("--merge", "--renumber", "q:id")
+    assert [scene.client.getdel(f"q:{x}") for x in scene.client.lpop("q:wait", 9)] == [*"abcde"]
+    digest = scene.digest()
+    scene.undo("--merge", "--renumber", "q:id")
+    assert scene.digest() == digest
+
+
+@pytest.mark.parametrize("then", ["XACK x g 2-1", "XGROUP SETID x g 0"])
+def test_a_merge_does_not_guess_at_positions_or_numbers(scene, then):
+    scene.flush_after("XADD x 1-1 f a; XGROUP CREATE x g 0; SET stock 90")
+    scene.send(f"XADD x 2-1 f b; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >; {then}")
+    scene.send("SET stock 5")
+    groups = scene.client.xinfo_groups("x")
+    assert "2 keys may lack" in scene.undo("--merge", code=1)
+    assert (scene.client.xinfo_groups("x"), scene.client.get("stock")) == (groups, "5")
+
+
+@pytest.mark.parametrize("command", ["KEYS", "MULTI", "EVAL", "MOVE", "CLIENT", "RESTORE", "SCAN"])
+def test_undo_works_without_a_disabled_command_or_names_it(tmp_path, command):
+    with running("--rename-command", command, "", shards=1) as server:
+        scene = Scene(server.port, tmp_path)
+        put(tmp_path, snapshot_stem(A, 0, 1000), EMPTY_RDB)
+        put_stream(tmp_path, A, 0, 1, "MSET a 1 b 1; FLUSHALL")
+        is_needed = command in ("RESTORE", "SCAN")
+        output = scene.undo(code=4 * is_needed)
+        assert (command in output) == (command not in ("KEYS", "MULTI"))
+        assert scene.databases() == ({} if is_needed else {"db0": 2})

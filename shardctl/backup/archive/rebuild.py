@@ -43,6 +43,7 @@ class Point(NamedTuple):
     warnings: list[str]
     database: int | None = None  # set if the point is just before a flush of only this database
     flush_offset: int = 0  # the replication offset just after that flush
+    id: str = ""  # the same whenever this point is rebuilt from this backup
 
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
@@ -79,11 +80,17 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
         flush = _write_incr(archive, snapshot, mark, base, incr)
     if catalog.is_abandoned(mark):
         warnings.append("This time is on an abandoned branch: a failover discarded some writes.")
+    offset = flush.offset if before_flush and flush else mark.offset
+    *_, owner = (
+        mark.replid,
+        *(x for x, end in catalog.lineage(mark.replid).items() if offset <= end),
+    )
     if not before_flush or flush is None:
-        return Point(f"as of {format_time(mark.second)}", warnings)
+        return Point(f"as of {format_time(mark.second)}", warnings, id=f"at {owner} {offset}")
     os.truncate(incr, flush.size)
     when = format_time(archive.first_mark_from(flush.offset, mark).time_ms // 1000)
-    return Point(f"just before the {flush} at about {when}", warnings, flush.database, flush.offset)
+    description = f"just before the {flush} at about {when}"
+    return Point(description, warnings, flush.database, offset, f"flush {owner} {offset}")
 
 
 def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list[str]) -> Snapshot:
