@@ -28,6 +28,7 @@ from protocol.slots import SLOTS
 MANIFEST: Final = "shards.manifest"
 MEMBER_FILE: Final = "shardis-member.json"
 """The file in which a server with `sentinel-group` records its membership of that group."""
+MIGRATION_FILE: Final = "shardis-migration.json"
 SHARED_FILE: Final = "shardis-shared.json"
 """The file with the ACL users, settings and scripts that are shared within a `sentinel-group`."""
 FOR_SUCCESSOR: Final = "temp-successor.rdb"

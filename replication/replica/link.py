@@ -198,12 +198,12 @@ class PrimaryLink:
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
         """Ask the router whether this server may follow the primary. Raises LinkError if not.
 
-        Call it before PSYNC with None, and again afterwards with the primary's answer. It does
-        nothing unless sentinel-group is set.
+        Call it before PSYNC with None, and again afterwards with the primary's answer.
         """
         host, history = self._host, self._history
         is_due = resync is None or host.settings.get("min-sync-replicas")
-        if not (is_due and host.settings.get("sentinel-group")):
+        is_member = bool(host.settings.get("sentinel-group"))
+        if not (is_due if is_member else resync is not None):
             return
         assert host.control is not None
         request: AdmitPrimary = {"op": "admit-primary", "primary": list(self._address)}
@@ -211,8 +211,9 @@ class PrimaryLink:
             request |= {"resync": list(resync[:3]), "at": [history.replid, history.offset]}
         # Before PSYNC, the router checks the primary's group, and syncs the shared configuration.
         # Under min-sync-replicas, it checks both times that the primary has won an election.
+        # Outside a group, it protects a migration's copy. A retry would make the source fork again.
         if reason := await host.control.request(request):
-            self.status.primary_port = 0
+            self.status.primary_port, self.status.stopped = 0, not is_member
             raise LinkError(f"Not following the master: {reason}")
         if resync is not None and not resync.is_full and not history.resumable:
             raise LinkError(SHARD_RESTARTED)

@@ -61,6 +61,7 @@ from router.control.publisher import Publisher
 from router.control.replication.continuity import Continuity
 from router.control.replication.data_loss import DataLoss
 from router.control.replication.failover import Failover
+from router.control.replication.moving_in import MovingIn
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import SyncTarget
 from router.control.replication.unloadable import set_aside_unloadable
@@ -191,6 +192,7 @@ class Assembly(Components):
         rewriter = Rewriter(*core, saver, recovery, place)
         self.replication, self.failover = replication, Failover(replication)
         self.saver, self.recovery, self.rewriter = saver, recovery, rewriter
+        self.moving_in = MovingIn(config)
         losses = self.losses = DataLoss(
             config, supervisor, refusals, replication, rewriter.has_all_writes
         )

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from router.control.maintenance.scheduler import Scheduler
     from router.control.replication.data_loss import DataLoss
     from router.control.replication.failover import Failover
+    from router.control.replication.moving_in import MovingIn
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import SyncTarget
     from router.control.settings import RouterSettings
@@ -84,6 +85,7 @@ class Components:
     upgrade: Upgrade
     replication: Replication
     losses: DataLoss
+    moving_in: MovingIn
     resync: SyncTarget
     failover: Failover
     elections: Elections | None  # None unless sentinel-group is set

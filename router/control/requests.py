@@ -53,6 +53,8 @@ class Requests:
                 return supervisor.to_its_end(parts.resync.answer(child, message))
             case "admit-primary" if parts.member is not None:
                 return self._admit(message)
+            case "admit-primary":
+                return parts.moving_in.refusal(message)
             case "replication-report":
                 parts.replication.replicator.receive(message["status"])
             case "locate-replicator":
@@ -85,6 +87,7 @@ class Requests:
                 return source.answer(message)
             case "flushed":
                 saver.flushed(child, message["changes"])
+                parts.moving_in.flushed()
             case "save-flushed":
                 return saver.save_flushed(patiently=child.role is Role.WORKER)
             case "log-lost":

@@ -17,6 +17,11 @@ HEADROOM_DIVISOR: Final = 4
 """Free memory divided by this caps a batch: sizes are estimates, and other clients need memory."""
 REPLY_OVERHEAD: Final = 1.25
 """Allocators round the size of a large buffer up by as much as this factor."""
+UNMEASURED_BATCH_BYTES_MAX: Final = 64 << 20
+UNMEASURED_KEY_BYTES: Final = 256 << 10
+UNMEASURED_ELEMENT_BYTES: Final = 1 << 10
+"""Without MEMORY USAGE, a key and each of its elements count as this large, which few are."""
+LENGTHS: Final = {"list": "LLEN", "set": "SCARD", "hash": "HLEN", "zset": "ZCARD", "stream": "XLEN"}
 
 Sizes = Mapping[str, int | None]
 """The estimated reply size for each key; None if it is unknown."""
@@ -42,15 +47,18 @@ def measure(server: Server, keys: Sequence[str], samples: int = 0) -> dict[str, 
 class Budget:
     """Sizes batches of reads so that their replies fit in a server's free memory."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, *, may_evict: bool = False) -> None:
         memory = server.optional_info("memory")
         self._server = server
         self.free_bytes = free_bytes(memory)
         self._evicts = memory.get("maxmemory_policy") != "noeviction"
         self._batch_bytes = BATCH_BYTES_MAX
+        self._unmeasured_bytes = UNMEASURED_BATCH_BYTES_MAX
         if self.free_bytes is not None:
             share = self.free_bytes // HEADROOM_DIVISOR
             self._batch_bytes = min(max(share, BATCH_BYTES_MIN), BATCH_BYTES_MAX)
+            if not (may_evict and self._evicts):
+                self._unmeasured_bytes = min(share, UNMEASURED_BATCH_BYTES_MAX)
 
     def fits(self, size: int | None) -> bool:
         """Return whether the server can send a reply of `size` bytes without evicting keys.
@@ -64,19 +72,21 @@ class Budget:
     def batches(self, sizes: Sizes) -> Iterator[list[str]]:
         """Yield the keys in batches that fit the memory budget.
 
-        A key that exceeds the budget, or whose size is unknown, is a batch of its own.
+        A key that exceeds the budget is a batch of its own. Keys of unknown size come last.
         """
-        batch: list[str] = []
-        total = 0
-        for key, size in sizes.items():
-            cost = self._batch_bytes + 1 if size is None else size
-            if batch and total + cost > self._batch_bytes:
-                yield batch
-                batch, total = [], 0
-            batch.append(key)
-            total += cost
-        if batch:
-            yield batch
+        known = {key: size for key, size in sizes.items() if size is not None}
+        yield from _split(known, self._batch_bytes)
+        if unknown := [key for key in sizes if key not in known]:
+            yield from _split(self._assumed_sizes(unknown), self._unmeasured_bytes)
+
+    def _assumed_sizes(self, keys: list[str]) -> dict[str, int]:
+        kinds = zip(keys, self._server.call_all([("TYPE", key) for key in keys]), strict=True)
+        commands = [(LENGTHS[kind], key) for key, kind in kinds if kind in LENGTHS]
+        sizes = dict.fromkeys(keys, BATCH_BYTES_MAX)  # for a type without a length
+        for (_, key), length in zip(commands, self._server.call_all(commands), strict=True):
+            if isinstance(length, int):
+                sizes[key] = UNMEASURED_KEY_BYTES + length * UNMEASURED_ELEMENT_BYTES
+        return sizes
 
     def read(
         self, commands: Mapping[str, Sequence[str]], sizes: Sizes
@@ -89,6 +99,19 @@ class Budget:
         for batch in self.batches({key: sizes[key] for key in commands if self.fits(sizes[key])}):
             replies = self._server.pipeline([commands[key] for key in batch])
             yield from zip(batch, replies, strict=True)
+
+
+def _split(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:
+    batch: list[str] = []
+    total = 0
+    for key, size in sizes.items():
+        if batch and total + size > bytes_max:
+            yield batch
+            batch, total = [], 0
+        batch.append(key)
+        total += size
+    if batch:
+        yield batch
 
 
 def free_bytes(memory: Mapping[str, str]) -> int | None:

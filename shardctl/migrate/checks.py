@@ -14,12 +14,12 @@ from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate import group, probes, surprises, timeseries
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings
-from shardctl.migrate.cutover import FENCE, MIN_REPLICAS
+from shardctl.migrate.cutover import FENCE, MIN_REPLICAS, undo_command, unfenced
 from shardctl.migrate.functions import libraries
 from shardctl.migrate.key_types import may_have_other_types, unsupported_keys
+from shardctl.migrate.record import Record
 from shardctl.migrate.role import obstacle
 from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, parse_version
-from shardctl.migrate.sync import follows
 from shardctl.migrate.topology import Topology
 
 PAUSES_WRITES: Final = (6, 2)
@@ -46,7 +46,8 @@ class Plan:
     relay_host: str
     is_relay_chosen: bool  # the operator passed --relay-host
     replace: bool
-    resumes_scan: bool
+    earlier: Record | None  # of the last migration into the target
+    resumes: bool  # the target has an unfinished copy of this source
     pacer: Pacer
     search: migrate_search.SearchOptions
     skips_types: bool = False
@@ -56,6 +57,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
     """Run all checks. Return the errors, which rule out a migration, and then the risks."""
     found = [one for source in plan.sources for one in _servers(source, plan)]
     if not any(one.is_wrong for one in found):
+        found += _changed_source(plan)
         found += _commands(plan)
     if not any(one.is_wrong for one in found):
         found += _functions(plan)
@@ -90,7 +92,8 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
     if FENCE[MIN_REPLICAS] in (source.optional("CONFIG", "GET", MIN_REPLICAS) or ()):
         yield risk(
             "The source rejects writes, as after an earlier cutover, so its data may be stale.",
-            "If clients already write to the target, --force would erase those writes.",
+            "If clients already write to the target, --force would erase those writes. "
+            f"To go back, run {undo_command(unfenced(source, plan.earlier))} on the source.",
         )
     if ours.get("cluster_enabled") == "1":
         yield wrong(
@@ -99,11 +102,11 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         )
     if not plan.is_scan:
         yield from _fence(source, theirs.get("redis_version", ""))
-    if not (plan.is_scan or plan.relay_host) and group.has_sentinels(source):
-        yield wrong(
-            "Sentinel monitors the source. It would make the target a replica again after the "
-            "cutover, which erases the new writes.",
-            "Run SENTINEL REMOVE on every sentinel first, or use --mode scan.",
+    if not plan.is_scan and group.has_sentinels(source):
+        yield risk(
+            "Sentinel monitors the source, so shardctl relays it, which hides the target from the "
+            "sentinels. A failover after the cutover would make the source accept writes again.",
+            "Leave the sentinels running until your clients use the target, and then stop them.",
         )
     for field, newest in NEWEST.items():
         if (version := parse_version(theirs.get(field, ""))[:2]) > TESTED[field]:
@@ -119,10 +122,23 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         yield from group.findings(target, is_scan=plan.is_scan)
     elif ours.get("role") != "master" and plan.is_scan:
         yield wrong("The target is a replica.", "Run REPLICAOF NO ONE on it first.")
-    elif ours.get("role") != "master" and not follows(
-        target, plan.topology, any_relay=plan.replace
+    elif ours.get("role") != "master" and not (
+        _may_replace(plan) and plan.earlier and plan.earlier.has_copy_on(target)
     ):
         yield wrong("The target replicates another server.", "Run REPLICAOF NO ONE on it first.")
+
+
+def _changed_source(plan: Plan) -> Iterator[Finding]:
+    if not (plan.resumes and plan.earlier):
+        return
+    if (change := plan.earlier.change_in(plan.sources, plan.target)) and plan.replace:
+        yield risk(change, "Because of --force, the source's data will replace the copy.")
+    elif change:
+        yield wrong(
+            f"{change} The source may have lost data.",
+            "To keep the copy and end the migration, run SHARDIS MIGRATE-FROM RESET on the target. "
+            "To replace the copy, pass --force.",
+        )
 
 
 def _fence(source: Server, version: str) -> Iterator[Finding]:
@@ -186,7 +202,7 @@ def _functions(plan: Plan) -> Iterator[Finding]:
 
 
 def _may_replace(plan: Plan) -> bool:
-    return plan.replace or plan.resumes_scan or follows(plan.target, plan.topology)
+    return plan.replace or plan.resumes
 
 
 def _target_functions(plan: Plan) -> Iterator[Finding]:
@@ -281,9 +297,11 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
     sources, target = plan.sources, plan.target
     keys = sum(target.key_counts().values())
     if keys and not _may_replace(plan):
+        is_live = plan.earlier is not None and plan.earlier.phase != "copying"
         yield wrong(
             f"The target is not empty (keys: {number(keys)}), and the sync would delete its data.",
-            "Use --force to replace it.",
+            "An earlier migration has reached its cutover, so clients may be using it. " * is_live
+            + "Use --force to replace it.",
         )
     settings = target.settings("databases", "maxmemory", "save", "appendonly")
     last = max((database for source in sources for database in source.key_counts()), default=0)
@@ -308,7 +326,7 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
 
 
 def _types(plan: Plan, progress: Progress) -> Iterator[Finding]:
-    if plan.resumes_scan or not (plan.is_scan or any(map(may_have_other_types, plan.sources))):
+    if plan.resumes if plan.is_scan else not any(map(may_have_other_types, plan.sources)):
         return
     counts = [source.key_counts() for source in plan.sources]
     done, total = 0, sum(sum(node.values()) for node in counts)

@@ -15,16 +15,16 @@ from shardctl.common.client import Target
 from shardctl.common.options import parsed_by, print_json, refuse, server_command
 from shardctl.diagnosis.doctor import show_findings
 from shardctl.migrate.address import parse_source
-from shardctl.migrate.checkpoint import Checkpoint
 from shardctl.migrate.checks import Plan, check
-from shardctl.migrate.group import require_enough_replicas
+from shardctl.migrate.group import has_sentinels, require_enough_replicas
 from shardctl.migrate.live import LiveMigration
+from shardctl.migrate.record import Record, has_own_data, node_name
 from shardctl.migrate.report import Report
-from shardctl.migrate.role import has_own_data, require_unused
 from shardctl.migrate.scan import ScanMigration
 from shardctl.migrate.search import SearchOptions, has_readable_indexes
 from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
 from shardctl.migrate.topology import Topology, connected, discover
+from shardctl.migrate.unrecorded import adopt
 
 
 @click.command()
@@ -64,8 +64,9 @@ from shardctl.migrate.topology import Topology, connected, discover
 @click.option(
     "--relay-host",
     default="",
-    help="Relay the source through this address of this machine. Clusters are always relayed, "
-    "by default through the address that connects to the target. That link has no TLS.",
+    help="Relay the source through this address of this machine. Clusters and sources under "
+    "Sentinel are always relayed, by default through the address that connects to the target. "
+    "That link has no TLS.",
 )
 @click.option(
     "--copy-config/--no-copy-config",
@@ -196,6 +197,12 @@ def _interrupt_on(*numbers: int) -> None:
             click.get_current_context().call_on_close(partial(signal.signal, number, before))
 
 
+def _earlier(target: Server, source: Topology) -> Record | None:
+    """Return the record of the last migration into `target`, if there was one."""
+    stored = Record.load(target)
+    return stored if stored and stored.has_copy_on(target) else adopt(target, source) or stored
+
+
 @dataclass(slots=True)
 class Migration:
     source: Target
@@ -209,6 +216,9 @@ class Migration:
     skips_types: bool = False
     differences: dict[str, tuple[str, str]] = field(default_factory=dict)
     _replaces_data: bool = False  # --force covers only a target that had data at the check
+    _record: Record = field(init=False)  # set by `check`
+    _resumes: bool = False
+    _run_ids: dict[Target, str] = field(default_factory=dict)  # the source's, at the check
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
         # Imported lazily: they load the server's directives, which would slow other subcommands.
@@ -224,25 +234,30 @@ class Migration:
             Server(self.target) as target,
             self.report.progress_bar() as progress,
         ):
-            for server in (*sources, target):
-                server.identify()
+            self._run_ids = {one.address: one.identify() for one in sources}
+            target.identify()
             require_enough_replicas(target)  # first: min-sync-replicas can hold back replies
-            self._replaces_data = force and has_own_data(target)
+            earlier = _earlier(target, topology)
+            self._prepare_record(earlier, [*sources, *standbys], target)
+            self._replaces_data = force and has_own_data(target, earlier)
             is_relay_chosen = bool(self.relay_host)
             if not self.is_scan and has_readable_indexes(sources[0]):
                 self.search = replace(self.search, is_replicated=True)
             if not self.is_scan and (
-                topology.is_cluster or self.skips_types or self._lacks_tls(target)
+                topology.is_cluster
+                or self.skips_types
+                or self._lacks_tls(target)
+                or has_sentinels(sources[0])  # they would take the target for one of their replicas
             ):
                 self.relay_host = self.relay_host or target.local_host
-            resumes = self.is_scan and Checkpoint.load(target, str(self.source)) is not None
             plan = Plan(
                 *(topology, sources, standbys, target),
                 is_scan=self.is_scan,
                 relay_host=self.relay_host,
                 is_relay_chosen=is_relay_chosen,
                 replace=force,
-                resumes_scan=resumes,
+                earlier=earlier,
+                resumes=self._resumes,
                 pacer=self.pacer,
                 search=self.search,
                 skips_types=self.skips_types,
@@ -261,25 +276,39 @@ class Migration:
         self.report.reached("checked", f"{self.source}{nodes} can be migrated to {self.target}.")
         return topology
 
+    def _prepare_record(self, earlier: Record | None, nodes: list[Source], target: Server) -> None:
+        run_ids = {node_name(one.address): one.identify() for one in nodes}
+        record = self._record = Record("scan" if self.is_scan else "replica", run_ids)
+        if earlier is not None and earlier.is_from(run_ids):
+            record.unfenced = earlier.unfenced
+            self._resumes = earlier.mode == record.mode and earlier.has_copy_on(target)
+            if self._resumes:
+                record.links = earlier.links
+                record.cursors, record.copied = earlier.cursors, earlier.copied
+
     def run(self, topology: Topology, verify_keys: int, copy_config: bool | None) -> None:
         if copy_config is None and self.differences and self.report.is_interactive:
             copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
         if not copy_config:
             self.differences = {}
-        if not self._replaces_data:
-            with Server(self.target) as target:
-                require_unused(target)
+        with Server(self.target) as target:
+            if not self._replaces_data and has_own_data(target, _earlier(target, topology)):
+                raise MigrationError(
+                    "The target is now a primary with data, perhaps from another run. To replace "
+                    "that data, run this command again with --force."
+                )
         from shardctl.migrate.module_settings import NAMES
 
         self._copy_settings(NAMES)  # replicated writes create keys with these defaults
-        common = topology, self.target, self.report, self._copy_settings, self.search
+        common = topology, self.target, self.report, self._copy_settings, self.search, self._record
+        rest = self.skips_types, self._run_ids
         if self.is_scan:
             ScanMigration(
-                str(self.source), *common, self.pacer, self.may_evict, self.skips_types
+                str(self.source), *common, self._resumes, self.pacer, self.may_evict, *rest
             ).run()
         else:
             name = f"{self.source}'s cluster" if topology.is_cluster else str(self.source)
-            LiveMigration(name, *common, self.relay_host, verify_keys, self.skips_types).run()
+            LiveMigration(name, *common, self.relay_host, verify_keys, *rest).run()
 
     def _copy_settings(self, names: Container[str] | None = None) -> None:
         """Copy the source's differing settings to the target, and report the result.

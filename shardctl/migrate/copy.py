@@ -43,7 +43,7 @@ class Copier:
         return sum(count for count, _ in results), [key for _, left in results for key in left]
 
     def _batches(self, keys: Sequence[str]) -> Iterator[list[str]]:
-        sizes, budget = measure(self._source, keys), Budget(self._source)
+        sizes, budget = measure(self._source, keys), Budget(self._source, may_evict=self._may_evict)
         for key, size in sizes.items():
             if not (self._may_evict or budget.fits(size)):
                 raise MigrationError(

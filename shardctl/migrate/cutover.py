@@ -17,6 +17,7 @@ from typing import Final
 
 from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
+from shardctl.migrate.record import Record, node_name
 from shardctl.migrate.servers import MigrationError, Server, Source
 from shardctl.migrate.sync import Link
 from shardctl.migrate.verify import BusyKeys, Verifier
@@ -39,6 +40,21 @@ class Cutover:
     undo: str  # the command that lets the source take writes again
 
 
+def unfenced(node: Server, record: Record | None) -> dict[str, str]:
+    """Return the settings of a source's node as they were before any run fenced it."""
+    present = node.settings(*FENCE)
+    if present[MIN_REPLICAS] != FENCE[MIN_REPLICAS]:
+        return present
+    recorded = record.unfenced if record else {}  # 0.5.0 kept none
+    return recorded.get(node_name(node.address), present | {MIN_REPLICAS: "0"})
+
+
+def undo_command(settings: dict[str, str]) -> str:
+    """Return the command that makes a fenced node behave as it did with `settings`."""
+    # A lag of 0 disabled the minimum, until the fence.
+    return f"CONFIG SET {MIN_REPLICAS} {0 if settings[MAX_LAG] == '0' else settings[MIN_REPLICAS]}"
+
+
 def cut_over(
     sources: Sequence[Server],
     standbys: Sequence[Server],
@@ -46,6 +62,7 @@ def cut_over(
     link: Link,
     busy: Sequence[BusyKeys],
     left_out: LeftOut,
+    record: Record,
 ) -> Cutover:
     """Make the source reject writes, wait for the target to catch up, and promote the target.
 
@@ -56,11 +73,11 @@ def cut_over(
     unsupported are added to `left_out`.
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
-    before = {node.address: node.settings(*FENCE) for node in nodes}
-    replicas = before[sources[0].address][MIN_REPLICAS]  # an earlier run may have set the fence
-    if before[sources[0].address][MAX_LAG] == "0":  # it disabled the minimum, until the fence
-        replicas = "0"
-    undo = f"CONFIG SET {MIN_REPLICAS} {0 if replicas == FENCE[MIN_REPLICAS] else replicas}"
+    found = {node.address: node.settings(*FENCE) for node in nodes}  # a failure restores these
+    before = {node.address: unfenced(node, record) for node in nodes}
+    undo = undo_command(before[sources[0].address])
+    record.phase, record.unfenced = "cutover", {node_name(at): x for at, x in before.items()}
+    record.save(target)
     for source in sources:
         link.catch_up(source, target)
     started = time.monotonic()
@@ -74,7 +91,7 @@ def cut_over(
                 node.configure(FENCE if lag == "0" else FENCE | {MAX_LAG: lag})
             offset = link.finish(sources, target)
         except BaseException:
-            _lift_fence(before, undo)
+            _lift_fence(found, undo)
             raise
         try:
             target.call("REPLICAOF", "NO", "ONE")

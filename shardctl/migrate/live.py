@@ -11,18 +11,24 @@ from typing import Final
 from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
-from shardctl.migrate import group
+from shardctl.migrate import group, role
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.cutover import FenceError, cut_over
+from shardctl.migrate.record import Record, has_own_data
 from shardctl.migrate.report import Report
-from shardctl.migrate.role import has_own_data, require_unused, reset_link
 from shardctl.migrate.search import SearchOptions
-from shardctl.migrate.servers import MigrationError, Server, SourceChanged, require_no_restart
+from shardctl.migrate.servers import (
+    MigrationError,
+    Progress,
+    Server,
+    SourceChanged,
+    require_no_restart,
+)
 from shardctl.migrate.sync import (
     LINK_SETTINGS,
     POLL_SECONDS,
-    RELAY_USER,
     Link,
+    Primary,
     change_settings,
     sync,
 )
@@ -48,13 +54,14 @@ class LiveMigration:
     report: Report
     on_synced: Callable[[], None]
     search: SearchOptions
+    record: Record
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
-    skips_types: bool = False
-    # The target's original LINK_SETTINGS, which are restored after the cutover.
+    skips_types: bool
+    _run_ids: dict[Target, str]  # the source's, as first seen
+    # The original LINK_SETTINGS of a target that cannot keep a record.
     _own_settings: dict[str, str] = field(default_factory=dict)
-    _is_resumed: bool = False  # an earlier run has overwritten those settings
-    _run_ids: dict[Target, str] = field(default_factory=dict)
+    _replaces_data: bool = False
 
     def run(self) -> None:
         """Sync the target, verify its data, and cut over to it.
@@ -63,12 +70,10 @@ class LiveMigration:
         reshards or drops the link, for up to SYNCS_MAX syncs.
         """
         with Server(self.target) as target:
-            self._own_settings = target.settings(*LINK_SETTINGS)
-            self._is_resumed = target.replication().link is not None
-            replaces_data = has_own_data(target)
-        if self._own_settings["masteruser"].startswith(RELAY_USER):  # left over from an earlier run
-            self._own_settings |= {"masteruser": "", "masterauth": ""}
-            self._is_resumed = True
+            self.record.claim(target)
+            self._replaces_data = has_own_data(target, None)
+            if role.stored_record(target) is None and target.replication().link is None:
+                self._own_settings = target.settings(*LINK_SETTINGS)
         if not self.relay_host:
             self._finish(self._sync_directly())
             return
@@ -82,14 +87,7 @@ class LiveMigration:
                     with self.report.progress_bar() as progress:
                         relay.prepare(progress)
                         with self._servers() as (_, target):
-                            if not replaces_data:
-                                require_unused(target)
-                            try:
-                                sync(relay, target, progress)
-                            except SourceChanged:  # a failed sync can leave its copy on a primary
-                                replaces_data = has_own_data(target)
-                                raise
-                            replaces_data = False
+                            self._sync(relay, target, progress)
                     self._finish(relay)
                     return
             except FenceError:
@@ -106,8 +104,21 @@ class LiveMigration:
 
     def _sync_directly(self) -> Link:
         with self._servers() as ((source,), target), self.report.progress_bar() as progress:
-            sync(source, target, progress)
+            self._sync(source, target, progress)
         return Link()
+
+    def _sync(self, source: Primary, target: Server, progress: Progress) -> None:
+        record, link = self.record, target.replication().link
+        if not self._replaces_data and has_own_data(target, None):
+            raise MigrationError(
+                "The target is now a primary with data, perhaps from another run. To replace "
+                "that data, run this command again with --force."
+            )
+        record.links = [f"{one.host}:{one.port}" for one in (link, source.address) if one]
+        record.save(target)
+        self._replaces_data = True  # a failed sync can leave its copy on a primary
+        sync(source, target, progress)
+        self._replaces_data = False
 
     def _finish(self, link: Link) -> None:
         self.report.reached("synced", f"Synced. {self.target} is a replica of {self.name}.")
@@ -150,15 +161,20 @@ class LiveMigration:
         where = " on each node" if topology.is_cluster else ""
         with self._servers() as (sources, target), connected(topology.standbys) as standbys:
             completion = Completion(target, self.report)
-            done = cut_over(sources, standbys, target, link, busy, left_out := LeftOut())
+            done = cut_over(
+                sources, standbys, target, link, busy, left_out := LeftOut(), self.record
+            )
             self.report.left_out(left_out)
             self.report.fields |= asdict(done)
             self.report.reached("promoted", "Promoted. Waiting for the target's indexes and disk.")
             try:
+                role.reset_link(target)
                 change_settings(target, self._own_settings)
-                if self._is_resumed:
-                    reset_link(target)
+                self.record.phase = "promoted"
+                self.record.claim(target)
                 completion.finish(sources[0], self.search)
+                self.record.phase = "done"
+                self.record.claim(target)
             except (MigrationError, *CLIENT_ERRORS, KeyboardInterrupt) as error:
                 raise FenceError(
                     f"{str(error) or 'Interrupted.'}\nThe target was promoted, but the migration "

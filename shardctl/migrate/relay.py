@@ -39,7 +39,7 @@ from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
 from shardctl.migrate.key_types import module_commands
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
-from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, Link, catch_up, relay_user
+from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, Link, catch_up
 from shardctl.migrate.topology import Topology
 
 PING_SECONDS: Final = 1.0
@@ -99,8 +99,7 @@ class Relay(Link):
         snapshot: Path,
     ) -> None:
         host, port = listener.getsockname()[:2]
-        user = relay_user([*topology.primaries, *topology.standbys])
-        self.address = Target(host, port, user=user, password=secrets.token_hex(20))
+        self.address = Target(host, port, user=RELAY_USER, password=secrets.token_hex(20))
         self._topology = topology
         self._feeds = feeds
         self._stream = stream

@@ -8,12 +8,13 @@ from __future__ import annotations
 from typing import Final
 
 from shardctl.common.client import ServerError
-from shardctl.migrate.checkpoint import KEY
 from shardctl.migrate.servers import MigrationError, Server
 
 COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")
 UNAVAILABLE: Final = ("ERR unknown", "NOPERM")
 """Errors for MIGRATE-FROM from an older server, or if it is renamed or denied by an ACL."""
+BEFORE_RECORDS: Final = ("ERR syntax", "ERR Invalid master port", "ERR REPLICAOF", "ERR A restart")
+"""Errors from 0.5.0 and earlier, which take RECORD for a hostname."""
 
 
 def obstacle(target: Server) -> str:
@@ -25,18 +26,14 @@ def obstacle(target: Server) -> str:
     return "" if error.startswith(UNAVAILABLE) else error.removeprefix("ERR ")
 
 
-def has_own_data(target: Server) -> bool:
-    """Return whether the target has keys, other than the copy of an unfinished migration."""
-    is_copy = target.replication().link is not None or target.optional("EXISTS", KEY)
-    return not is_copy and bool(target.key_counts())
-
-
-def require_unused(target: Server) -> None:
-    if has_own_data(target):
-        raise MigrationError(
-            "The target is now a primary with data, perhaps from another run. To replace that "
-            "data, run this command again with --force."
-        )
+def stored_record(target: Server, *new: str) -> str | None:
+    """Return the target's record, after storing a `new` one. Return None if it cannot keep any."""
+    (reply,) = target.call_all([(*COMMAND, "RECORD", *new)])
+    if not isinstance(reply, ServerError):
+        return str(reply)
+    if str(reply).startswith((*UNAVAILABLE, *BEFORE_RECORDS)):
+        return None
+    raise reply
 
 
 def follow(target: Server, host: str, port: int) -> None:
@@ -48,7 +45,7 @@ def follow(target: Server, host: str, port: int) -> None:
 
 
 def reset_link(target: Server) -> None:
-    """Restore the link settings of the target's config file, unless it is too old to do that."""
+    """Restore the target's link settings and delete its record, unless it is too old for that."""
     error = target.refusal(*COMMAND, "RESET")
     if error and not error.startswith((*UNAVAILABLE, "ERR syntax")):
         raise ServerError(error)

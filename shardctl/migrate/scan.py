@@ -8,29 +8,32 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from shardctl.common.client import CLIENT_ERRORS, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.key_slots import key_slot
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.common.status import parse_fields, parse_keyspace
 from shardctl.migrate.budget import evictions
-from shardctl.migrate.checkpoint import KEY, Checkpoint
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.copy import Copier
 from shardctl.migrate.functions import libraries, replacing_libraries
 from shardctl.migrate.key_types import unsupported_keys
+from shardctl.migrate.record import Record, node_name
 from shardctl.migrate.report import Report
 from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, require_no_restart
 from shardctl.migrate.timeseries import recreate_rules
 from shardctl.migrate.topology import Topology, connected
+from shardctl.migrate.unrecorded import CHECKPOINT
 
 PASSES_MAX: Final = 3
+SAVE_SECONDS: Final = 1.0
 RESUME: Final = "Run this command again to resume."
 
 
@@ -42,11 +45,13 @@ class ScanMigration:
     report: Report
     on_synced: Callable[[], None]
     search: SearchOptions
+    record: Record
+    is_resumed: bool
     pacer: Pacer
     may_evict: bool
-    skips_types: bool = False
+    skips_types: bool
+    _run_ids: dict[Target, str]  # the source's, as first seen
     _left_out: LeftOut = field(default_factory=LeftOut)  # keys that the latest comparison skipped
-    _run_ids: dict[Target, str] = field(default_factory=dict)
 
     def run(self) -> None:
         with (
@@ -85,13 +90,11 @@ class ScanMigration:
     ) -> LeftOut:
         """Once all keys match, create the indexes, persist the data, and run the last checks.
 
-        Return the keys that could not be copied exactly. On any failure, the checkpoint is
-        kept if possible, so that a rerun can resume.
+        Return the keys that could not be copied exactly.
         """
         counters = [_write_counters(source) for source in sources]
         completion.require_memory()
-        checkpoint = Checkpoint.require(target, self.name)
-        Checkpoint.remove(target)  # first, so that it is not persisted with the data
+        self.record.require(target)
         try:
             inexact = recreate_rules(sources, target)
             completion.finish(sources[0], self.search)
@@ -101,15 +104,9 @@ class ScanMigration:
             if sum(target.key_counts().values()) < expected:
                 raise MigrationError("The target has lost keys since they were compared.")
         except MigrationError as error:
-            try:
-                checkpoint.save(target)
-            except ServerError:
-                raise MigrationError(f"{error}\nRun this command again with --force.") from None
             raise MigrationError(f"{error}\n{RESUME}") from None
-        except (*CLIENT_ERRORS, KeyboardInterrupt):
-            with suppress(*CLIENT_ERRORS), Server(self.target) as reconnected:
-                checkpoint.save(reconnected)
-            raise
+        self.record.phase = "done"
+        self.record.save(target)
         return inexact
 
     @contextmanager
@@ -131,27 +128,36 @@ class ScanMigration:
         self.report.say(text)
 
     def _copy(self, sources: Sequence[Server], target: Server, progress: Progress) -> int:
-        checkpoint = Checkpoint.load(target, self.name)
-        self.report.fields["resumed"] = checkpoint is not None
-        if checkpoint is None:
-            checkpoint = Checkpoint(self.name)
+        self.report.fields["resumed"] = self.is_resumed
+        if not self.is_resumed:
             target.call_patiently("FLUSHALL")
-            checkpoint.save(target)
+        self.record.claim(target)
+        target.call("DEL", CHECKPOINT)
+        try:
+            self._copy_keys(sources, target, progress)
+        finally:
+            with suppress(MigrationError, *CLIENT_ERRORS), Server(self.target) as reconnected:
+                self.record.save(reconnected)
+        return self.record.copied
+
+    def _copy_keys(self, sources: Sequence[Server], target: Server, progress: Progress) -> None:
+        record, saved_at = self.record, time.monotonic()
         total = sum(sum(source.key_counts().values()) for source in sources)
         for source in sources:
             copier = Copier(source, target, may_evict=self.may_evict)
             for database in source.key_counts():
-                name = f"{source.address.node_id or source.address}/{database}"
-                while (cursor := checkpoint.cursors.get(name)) != "0":
+                name = f"{node_name(source.address)}/{database}"
+                while (cursor := record.cursors.get(name)) != "0":
                     cursor, keys = source.scan_step(database, cursor or "0", self.pacer)
                     self._begin_batch(target, database)
                     skipped = self._unsupported(source, keys)
-                    copier.copy([key for key in _data_keys(database, keys) if key not in skipped])
-                    checkpoint.cursors[name] = cursor
-                    checkpoint.copied += len(keys) - len(skipped)
-                    checkpoint.save(target, "XX")
-                    progress("Copying keys", checkpoint.copied, total)
-        return checkpoint.copied
+                    copier.copy([key for key in keys if key not in skipped])
+                    record.cursors[name] = cursor
+                    record.copied += len(keys) - len(skipped)
+                    if time.monotonic() > saved_at + SAVE_SECONDS:
+                        record.save(target)
+                        saved_at = time.monotonic()
+                    progress("Copying keys", record.copied, total)
 
     def _converge(self, sources: Sequence[Server], target: Server, progress: Progress) -> None:
         clean_passes = 0
@@ -194,7 +200,7 @@ class ScanMigration:
                         self._left_out.add(database, key, skipped[key])
                     seen.update(skipped)
                     repaired += sum(target.pipeline([("DEL", key) for key in skipped]))
-                    wanted = [key for key in _data_keys(database, keys) if key not in skipped]
+                    wanted = [key for key in keys if key not in skipped]
                     count, differing = copier.repair(wanted)
                     if differing:
                         raise MigrationError(
@@ -208,7 +214,7 @@ class ScanMigration:
         return repaired
 
     def _begin_batch(self, target: Server, database: int) -> None:
-        Checkpoint.require(target, self.name)
+        self.record.require(target)
         target.select(database)
 
     def _unsupported(self, source: Server, keys: list[str]) -> dict[str, str]:
@@ -224,7 +230,7 @@ class ScanMigration:
             for keys in target.scan(database, self.pacer):
                 self._begin_batch(target, database)
                 by_node: dict[int, list[str]] = {}
-                for key in _data_keys(database, keys):
+                for key in keys:
                     slot = key_slot(key.encode(errors="surrogateescape"))
                     by_node.setdefault(owners[slot], []).append(key)
                 for node, some in by_node.items():
@@ -245,10 +251,6 @@ class ScanMigration:
                     reason = f"The source cluster failed over or is being resharded. {RESUME}"
                     raise MigrationError(reason) from None
                 raise
-
-
-def _data_keys(database: int, keys: list[str]) -> list[str]:
-    return [key for key in keys if database or key != KEY]
 
 
 def _absent(source: Server, database: int, keys: list[str]) -> list[str]:
@@ -281,5 +283,4 @@ def _permanent_keys(source: Server) -> int:
     databases = parse_keyspace(source.optional_info("keyspace")).values()
     volatile = ("expires", "subexpiry", "keys_with_volatile_items")
     total: int = sum(one["keys"] - sum(one.get(name, 0) for name in volatile) for one in databases)
-    source.select(0)
-    return total - int(source.optional("EXISTS", KEY) or 0)
+    return total

@@ -214,7 +214,7 @@ def require_no_restart(sources: Sequence[Server], run_ids: dict[Target, str]) ->
         if run_ids.setdefault(source.address, run_id := source.identify()) != run_id:
             raise MigrationError(
                 f"Source {source.address} has restarted or failed over, and may have lost data. "
-                "Check it before you run this command again, which overwrites the target's copy."
+                "The target keeps its copy. To replace that, run this command again with --force."
             )
 
 

@@ -11,7 +11,6 @@ from shardctl.common.render import human
 from shardctl.common.replication import Replication, replication_from
 from shardctl.migrate.role import follow
 from shardctl.migrate.servers import MigrationError, Progress, Server
-from shardctl.migrate.topology import Topology
 
 POLL_SECONDS: Final = 0.1
 CATCH_UP_POLL_SECONDS: Final = 0.002
@@ -20,8 +19,7 @@ LAG_BYTES_MAX: Final = 1 << 20
 """The target counts as synced once its lag is this small, as a busy source may always be ahead."""
 LINK_SETTINGS: Final = ("masteruser", "masterauth", "tls-replication")
 RELAY_USER: Final = "shardctl-migrate"
-"""Starts the target's masteruser while it replicates a relay. Names of source nodes follow it."""
-RELAY_NAMES_MAX: Final = 8
+"""The target's masteruser while it replicates a relay."""
 
 
 class Primary(Protocol):
@@ -59,26 +57,6 @@ class Link:
         Direct replication cannot skip keys, so this base class returns None.
         """
         return None
-
-
-def relay_user(nodes: Sequence[Target]) -> str:
-    """Return the masteruser by which a later run recognizes a relayed copy of these nodes."""
-    return ",".join([RELAY_USER, *(one.node_id or str(one) for one in nodes[:RELAY_NAMES_MAX])])
-
-
-def follows(target: Server, source: Topology, *, any_relay: bool = False) -> bool:
-    """Return whether `target` is configured as a replica of `source`, directly or through shardctl.
-
-    An earlier run's relay counts too, unless it names another source and `any_relay` is false.
-    """
-    link = target.replication().link
-    if link is None:
-        return False
-    user, *names = target.settings("masteruser")["masteruser"].split(",")
-    nodes = {one.node_id or str(one) for one in (*source.primaries, *source.standbys)}
-    return all((link.host, link.port) == (one.host, one.port) for one in source.primaries) or (
-        user == RELAY_USER and (any_relay or not names or not nodes.isdisjoint(names))
-    )
 
 
 def sync(source: Primary, target: Server, progress: Progress) -> None:

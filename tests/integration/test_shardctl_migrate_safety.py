@@ -9,7 +9,9 @@ from contextlib import ExitStack
 import click
 import pytest
 
+from shardctl.common.client import Client
 from shardctl.migrate import completion as migrate_completion
+from shardctl.migrate import cutover, unrecorded
 from shardctl.migrate import relay as migrate_relay
 from shardctl.migrate import role as migrate_role
 from shardctl.migrate import search as migrate_search
@@ -23,7 +25,7 @@ from tests.support.durable import started
 from tests.support.migrations import AT_ONCE, migrate, run
 from tests.support.patience import until
 from tests.support.replicas import call, crash, info, running
-from tests.support.servers import Oracle
+from tests.support.servers import Oracle, free_ports
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
@@ -251,13 +253,14 @@ def test_evictions_on_an_idle_source_are_an_error(source, target, monkeypatch):
     assert "The source evicted" in migrate(source, target, *SCAN, code=1)
 
 
-def test_a_source_under_sentinel_fails_the_check(source, target):
+def test_a_source_under_sentinel_is_relayed_and_stays_monitored(source, target):
     with Fleet() as fleet:
         sentinel = fleet.add("theirs", f"sentinel monitor main 127.0.0.1 {source.port} 1")
         until(lambda: run(source, "PUBSUB CHANNELS"))
-        assert "SENTINEL REMOVE" in migrate(source, target, "--yes", code=1)
-        sentinel.ask("SENTINEL REMOVE main")
+        migrate(source, target, answer="n\n")
+        assert int(info(target)["master_port"]) != source.port
         assert "Done." in migrate(source, target, "--yes")
+        assert sentinel.primary_port() == source.port
 
 
 def test_a_full_spool_disk_stops_the_migration_and_is_named(source, target, monkeypatch):
@@ -329,8 +332,12 @@ def test_a_source_that_restarts_empty_stops_the_migration(source, target, monkey
 
         at_the_prompt(monkeypatch, restart)
         assert "has restarted" in migrate(source, target, mode, code=1)
-        if mode != "--mode=replica":  # a direct replica syncs again by itself
-            assert run(target, "MGET a b c") == [b"1", b"2", b"3"]
+        if mode == MODES[0]:
+            until(lambda: "would replace the copy" in info(target).get("master_link_error", ""))
+        run(source, "MSET w 1 x 1 y 1 z 1")
+        assert "has restarted" in migrate(source, target, mode, "--yes", code=1)
+        assert run(target, "MGET a b c") == [b"1", b"2", b"3"]
+        assert json.loads(migrate(source, target, mode, "--yes", "--force", "--json"))["keys"] == 4
 
 
 def test_the_fence_of_an_earlier_run_is_recognized(source, target):
@@ -406,8 +413,9 @@ def test_the_relayed_copy_of_another_source_needs_force(source, target):
         assert "Done." in migrate(other, target, "--yes", "--force")
 
 
-def test_resuming_or_aborting_restores_the_configured_link_settings(source, configured):
-    target = configured("masteruser me", "masterauth mine")
+def test_resuming_or_aborting_restores_the_original_link_settings(source, configured):
+    target = configured("masteruser me")
+    run(target, "CONFIG SET masterauth mine")
     for mode, aborts in [(MODES[0], True), (MODES[0], False), (RELAY, False)]:
         migrate(source, target, mode, "--json", "--force")
         if aborts:
@@ -440,3 +448,58 @@ def test_scan_resumes_after_its_last_step_was_interrupted(source, target, monkey
 def test_a_full_target_is_not_blamed_on_permissions(source, target):
     run(target, "CONFIG SET maxmemory 1")
     assert "It rejects writes: OOM" in migrate(source, target, *SCAN, code=1)
+
+
+def test_a_run_that_died_in_the_cutover_has_recorded_the_sources_settings(source, target):
+    def die(*_):
+        raise ConnectionError
+
+    run(source, "CONFIG SET min-replicas-to-write 1")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(migrate_sync.Link, "finish", die)
+        patch.setattr(cutover, "_lift_fence", die)
+        migrate(source, target, "--yes", code=3)
+    report = json.loads(migrate(source, target, "--yes", "--json"))
+    assert report["undo"] == "CONFIG SET min-replicas-to-write 1"
+
+
+def test_the_record_of_a_scan_survives_a_restart_but_no_flush(source, configured):
+    target = configured()
+    migrate(source, target, MODES[1], answer="n\n")
+    kill_and_start(target)
+    assert sorted(target.ask("KEYS *")) == [*"abc"]
+    assert json.loads(migrate(source, target, MODES[1], "--json"))["resumed"]
+    for line in "FLUSHALL", "SET own 1":
+        run(target, line)
+    assert "not empty" in migrate(source, target, *SCAN, code=1)
+
+
+@pytest.mark.parametrize("mode", [MODES[1], RELAY])
+def test_a_migration_that_began_without_a_record_is_finished(source, target, mode):
+    name = f"127.0.0.1:{source.port}"
+    run(target, "SHARDIS MIGRATE-FROM RESET")
+    run(target, "MSET a 1 b 2 c 3")
+    if mode == RELAY:
+        run(target, f"CONFIG SET masteruser shardctl-migrate,{name}")
+        run(target, f"SHARDIS MIGRATE-FROM 127.0.0.1 {free_ports(1)}")
+    else:
+        progress = {"source": name, "cursors": {f"{name}/0": "0"}, "copied": 3}
+        call(target, "SET", unrecorded.CHECKPOINT, json.dumps(progress))
+    run(source, "DEL b c")
+    assert "may have lost data" in migrate(source, target, mode, "--yes", "--json", code=1)
+    run(source, "MSET b 2 c 3")
+    assert json.loads(migrate(source, target, mode, "--yes", "--json"))["keys"] == 3
+    assert run(target, "CONFIG GET masteruser")[1] == b""
+
+
+def test_a_source_without_memory_is_read_in_batches(source, target, monkeypatch):
+    def exchange(client, commands):
+        dumps.extend([len(commands)] * any(one[0] == "DUMP" for one in commands))
+        return real(client, commands)
+
+    real, dumps = Client._exchange, []
+    call(source, "EVAL", "for n = 1, 1000 do redis.call('HSET', n, 'f', n) end", 0)
+    run(source, "ACL SETUSER default -memory")
+    monkeypatch.setattr(Client, "_exchange", exchange)
+    assert "All 1,003 keys" in migrate(source, target, *SCAN)
+    assert len(dumps) < 40

@@ -18,7 +18,6 @@ from protocol.settings.words import bytes_of, text_of
 from protocol.slots import SLOTS
 from router.config import ConfigError, saved_primary
 from router.config.kinds import ValueRefused
-from router.config.values import LINK_DIRECTIVES
 from router.control.admin import LIFECYCLE, Call, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.components import Components, inject
@@ -26,6 +25,7 @@ from router.control.durability.errors import SaveError
 from router.control.lifecycle.runtime_state import as_text
 from router.control.replication.data_loss import DataLoss
 from router.control.topology.slot_migration.mover import WAITING_MAX, SlotMover
+from router.control.replication.moving_in import RECORD_BYTES_MAX
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -80,10 +80,11 @@ HELP: Final = (
     b"    Return the state of the current or last upgrade as JSON.",
     b"FORGET-REPLICAS",
     b"    Stop protecting replicas that are not connected: none will come back.",
-    b"MIGRATE-FROM (<host> <port> | NO ONE | CHECK | RESET)",
+    b"MIGRATE-FROM (<host> <port> | NO ONE | CHECK | RESET | RECORD [<text>])",
     b"    Like REPLICAOF, but remove replicaof from the config file, and keep CONFIG REWRITE",
     b"    from storing this link. CHECK only tests whether that is possible. RESET is NO ONE,",
-    b"    and also restores the configured masteruser, masterauth and tls-replication.",
+    b"    and also restores the original masteruser, masterauth and tls-replication.",
+    b"    RECORD reads or replaces the record of shardctl migrate, which RESET deletes.",
     b"ACCEPT-LOSS",
     b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
     b"ELECT (CHECK | (PROMISE | FLUSH) <epoch> <leader> | LEAD <epoch> <leader> [YIELD])",
@@ -285,8 +286,12 @@ async def shardis_migrate_from(call: Call, config: Config, components: Component
     """Like REPLICAOF, but keep the link out of the config file.
 
     A restart then does not make this server a replica again, which would lose the writes made since
-    its clients switched over to it.
+    its clients switched over to it. The link stops if the source begins another history.
     """
+    moving_in, replication = components.moving_in, components.replication
+    if call.args[2].upper() == b"RECORD" and len(call.args) <= 4 and not call.args[-1].isdigit():
+        await _migration_record(call, components)
+        return
     only_checks = [word.upper() for word in call.args[2:]] == [b"CHECK"]
     resets = [word.upper() for word in call.args[2:]] == [b"RESET"]
     args = [call.args[1], b"NO", b"ONE"] if resets else call.args[1:]
@@ -294,18 +299,33 @@ async def shardis_migrate_from(call: Call, config: Config, components: Component
         raise CommandError(SYNTAX)
     try:
         await CONFIG_DISK.run(saved_primary.check_removable, config)
-        if not only_checks:
+        if not (only_checks or (resets and config["sentinel-group"])):
+            address = text_of(args[1]), int(args[2]) if args[2].isdigit() else 0
+            if address[1] and not (replication.is_link_up and replication.primary == address):
+                moving_in.begin_link()
             await inject(replicaof, components, call=Call(call.caller, args, Reply(2)))
-            config.has_temporary_link = components.replication.primary is not None
+            config.has_temporary_link = replication.primary is not None
             await CONFIG_DISK.run(saved_primary.remove, config)
     except (ValueRefused, ConfigError, OSError) as error:
         reason = f"ERR A restart would make this server a replica again: {error}"
         raise CommandError(bytes_of(" ".join(reason.split()))) from None
     if resets:
-        names = [name for name in LINK_DIRECTIVES if config[name] != config.loaded[name]]
-        pairs = [(bytes_of(name), bytes_of(as_text(name, config.loaded[name]))) for name in names]
+        pairs = [(bytes_of(a), bytes_of(as_text(a, b))) for a, b in moving_in.own_link().items()]
         await components.configurator.set_directives(call.caller, pairs, False)
+        await moving_in.store("")
     call.reply.ok()
+
+
+async def _migration_record(call: Call, components: Components) -> None:
+    """Reply with the record of `shardctl migrate`, after replacing it if the call has another."""
+    supervisor = components.supervisor
+    # The round trip delivers the shards' notices of an earlier FLUSHALL, which ends a record.
+    await supervisor.ask(supervisor.shards, {"op": "heartbeat"}, patient=False)
+    for record in call.args[3:]:
+        if len(record) > RECORD_BYTES_MAX or not record.isascii():
+            raise CommandError(b"ERR The record must be at most 1 MiB of ASCII")
+        await components.moving_in.store(record.decode())
+    call.reply.bulk(bytes_of(components.moving_in.record))
 
 
 @admin_command("SHARDIS|HELP", arity=2, flags=F.LOADING | F.STALE)
