@@ -6,15 +6,20 @@ caller decides which one is outdated.
 
 from __future__ import annotations
 
+import contextlib
+import filecmp
+import os
+import shlex
 import shutil
 import time
 from pathlib import Path
 from typing import Final
 
+from persistence.files.copying import clone_file
 from persistence.files.durable import sync_below, sync_directory
 from persistence.files.group_file import remember_groups
-from persistence.files.layout import MANIFEST, shard_folders
-from persistence.files.snapshot_set import shard_files
+from persistence.files.layout import MANIFEST, LayoutError, shard_folders
+from persistence.files.snapshot_set import current_files, shard_files
 
 PREFIX: Final = "superseded-"
 
@@ -61,6 +66,48 @@ def set_aside_shards(directory: Path, name: str) -> Path:
     sync_directory(folder)
     sync_directory(directory)
     return folder
+
+
+def keep_copy(directory: Path, name: str) -> Path:
+    """Copy the snapshot to a superseded-* folder that a server can start from, and return that.
+
+    The copies are hard links where possible, since a save replaces files and never changes them.
+    An existing copy is reused. Raises OSError.
+    """
+    paths = [directory / name, *shard_files(directory, name)]
+    with contextlib.suppress(LayoutError):  # with a damaged manifest, keep all there is
+        if (directory / MANIFEST).exists():
+            paths = current_files(directory, name)
+    if paths != [directory / name]:
+        paths.append(directory / MANIFEST)
+    names = [str(path.relative_to(directory)) for path in paths if path.is_file()]
+    for folder in directory.glob(f"{PREFIX}*"):
+        if filecmp.cmpfiles(directory, folder, names)[0] == names:
+            return folder
+    folder = _folder(directory)
+    try:
+        for one in names:
+            (folder / one).parent.mkdir(exist_ok=True)
+            try:
+                os.link((directory / one).resolve(), folder / one)
+            except OSError:
+                clone_file(directory / one, folder / one)
+        sync_below(folder)
+    except OSError:
+        shutil.rmtree(folder, ignore_errors=True)
+        raise
+    sync_directory(directory)
+    return folder
+
+
+def restoring(folder: Path, name: str) -> str:
+    """Return the shell commands that put the snapshot in a superseded-* `folder` back."""
+    file, commands = folder / name, []
+    if (folder / MANIFEST).exists():
+        file = folder / "merged.rdb"
+        commands.append(["export", str(file), "--data", str(folder)])
+    commands.append(["import", str(file), str(folder.parent), "--force"])
+    return " && ".join(shlex.join(["shardctl", *one, "--dbfilename", name]) for one in commands)
 
 
 def _interrupted(directory: Path, name: str) -> Path | None:

@@ -25,7 +25,7 @@ from persistence.aof import log_layout, nesting
 from persistence.aof.recency import Newer, record_end, which_is_newer
 from persistence.aof.signpost import is_signpost
 from persistence.aof.stored import AofName, stored_names
-from persistence.files import layout, replacement, slot_files, snapshot_set
+from persistence.files import layout, replacement, slot_files, snapshot_set, superseded
 from persistence.files.mode_file import has_mode
 from persistence.files.ownership import POLL_SECONDS, DirectoryInUse, DirectoryLocks, Patterns
 from persistence.files.renaming import Rename
@@ -34,13 +34,15 @@ from router.common.log import logger
 from router.config import Config
 from router.control.durability.snapshots.restoring import settle_copy
 
-NOT_LOADED: Final = {
-    RDB: "The snapshot in %s was not loaded because appendonly is yes, and the next save will "
-    "replace it. To load it, run SHUTDOWN NOSAVE, start with --appendonly no, then run CONFIG SET "
-    "appendonly yes",
-    AOF: "The AOF in %s is restored or newer than the snapshot, but was not loaded because "
-    "appendonly is no. To load it, restart with --appendonly yes",
-}
+RDB_NOT_LOADED: Final = (
+    "The snapshot in %s was not loaded because appendonly is yes. A copy is kept in %s. To load it "
+    "instead of the current data, stop the server, run `%s`, start with --appendonly no, then run "
+    "CONFIG SET appendonly yes"
+)
+AOF_NOT_LOADED: Final = (
+    "The AOF in %s is restored or newer than the snapshot, but was not loaded because "
+    "appendonly is no. To load it, restart with --appendonly yes"
+)
 SHARED: Final = "Another server is using %s too. Give each its own directory"
 TAKE_BACK_SECONDS_MAX: Final = 3.0
 """How long to wait for the new server of a failed upgrade to exit and release its locks."""
@@ -285,8 +287,13 @@ class AofLocation:
                 with contextlib.suppress(OSError):
                     (place / MARKER).unlink()
         self._unloaded = (skipped, skipped.fingerprint()) if is_wanted else None
-        if is_wanted:
-            logger.warning(NOT_LOADED[skipped.kind], directory)
+        if is_wanted and self.is_loaded:
+            kept = superseded.keep_copy(directory, skipped.name)  # the next save replaces it
+            logger.warning(
+                RDB_NOT_LOADED, directory, kept, superseded.restoring(kept, skipped.name)
+            )
+        elif is_wanted:
+            logger.warning(AOF_NOT_LOADED, directory)
 
     def _has_only_snapshot(self, directory: Path) -> bool:
         if self._has_logs(self.path) or (directory / self._config["appendfilename"]).exists():
