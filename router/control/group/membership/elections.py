@@ -185,6 +185,7 @@ class Elections:
         votes = {address: one for address, one in votes.items() if one.id}
         survey.sentinels |= {address: one.problem for address, one in votes.items()}
         survey.down_after_ms |= {at: x.down_after_ms for at, x in votes.items() if x.down_after_ms}
+        survey.watched = {one.id: one.watched for one in votes.values() if one.watched}
         if votes:
             survey.sentinels_known = max(one.sentinels for one in votes.values())
         # A member without a stored epoch may have lost its volume, and the sentinel on the same
@@ -283,6 +284,9 @@ class Elections:
             self._mode, survey.strangers = mode, list(self._voters.strangers.values())
             reason = guarantee.why_inactive(self._config.values, survey, mode)
             reason = reason or self.sharing_problem()
+            reason = reason or guarantee.why_unwatched(
+                self._config.values, survey, is_primary=replication.primary is None
+            )
             if reason is None and self._reason is not None:
                 logger.info("min-sync-replicas is active")
             elif reason != self._reason and mode is not Mode.DECIDING:

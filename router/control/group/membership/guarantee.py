@@ -4,7 +4,8 @@ min-sync-replicas is meant to guarantee that, but it needs the cooperation of ev
 sentinel. For example, one server with min-sync-replicas 0 turns the guarantee off. This module
 finds such problems in their latest replies, and describes them for INFO and the log.
 
-Only a reply can turn the guarantee off. If silence could, so could any network partition.
+Only a reply can turn elections off. If silence could, so could any network partition. But INFO
+reports the guarantee as active only while most sentinels show that they could run an election.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from replication.election.ballot import FIELD, MEMBERS_MIN, Ballot, Mode
 from replication.election.identity import Identity
 from router.config.endpoints import endpoints_of
 from router.control.group.membership.decision import Address, Fields
+from router.control.group.membership.queries import Watched
 
 NO_GROUP: Final = "this server is not in a group: sentinel-group is not set"
 
@@ -40,6 +42,7 @@ class Survey:
     foreigners: set[Address] = field(default_factory=set)  # listed, but in another group
     down_after_ms: dict[Address, int] = field(default_factory=dict)  # by sentinel
     identity: Identity = field(default_factory=Identity)  # this server's
+    watched: dict[str, Watched] = field(default_factory=dict)  # by ID, from the last poll only
 
     def keep_only(self, listed: Collection[Address]) -> None:
         """Forget the servers and sentinels that have been replaced."""
@@ -128,8 +131,7 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
             return f"{_name(address)} has stopped replicating: see its master_link_error"
         if info.get("role") == "slave" and info.get("member_id") in primaries:
             return f"{_name(address)} has a copy of the primary's volume, and has not synced yet"
-    has_writable = any(info.get("slave_read_only") == "0" for info in survey.others.values())
-    if has_writable or not settings["replica-read-only"]:
+    if any(info.get("slave_read_only") == "0" for info in survey.others.values()):  # up to 0.5.0
         return "replica-read-only is no, so an election can promote a replica with other data"
     # An election waits for the old primary's lease, but no longer than down-after-milliseconds.
     ballots = filter(None, map(ballot_in, survey.others.values()))
@@ -143,6 +145,33 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
     if mode is not Mode.ENFORCING:
         return "this server has not caught up with the group yet"
     return f"{_name(survey.waiting[0])} has not caught up yet" if survey.waiting else None
+
+
+def why_unwatched(settings: Settings, survey: Survey, *, is_primary: bool) -> str | None:
+    """Return why no failover could happen, or None if most sentinels monitor the whole group."""
+    half = len(settings["sentinel-addresses"].split()) // 2
+    if len(survey.watched) <= half:
+        return "most sentinels do not answer, so no failover can happen"
+    others = {x.get("run_id") for x in survey.others.values() if x.get("role") == "master"}
+    primaries = {survey.run_id} if is_primary else others
+    naming = [one for one in survey.watched.values() if one.primary in primaries]
+    if len(naming) <= half:
+        return (
+            "most sentinels do not name this group's primary, so no failover can happen. If that "
+            "lasts, correct their `sentinel monitor` lines"
+        )
+
+    def sees_replicas(one: Watched) -> bool:
+        seen = {one.primary, *one.replicas.values()}
+        unseen = sum(
+            at not in one.replicas and info.get("run_id") not in seen
+            for at, info in survey.servers.items()
+        )
+        return unseen <= one.unannounced
+
+    if sum(map(sees_replicas, naming)) <= half:
+        return "most sentinels have not found all the replicas, so a failover may be impossible"
+    return None
 
 
 def info_fields(reason: str | None) -> list[tuple[str, str]]:

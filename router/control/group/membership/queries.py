@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from protocol.client.reply_reader import ReplyReader
@@ -30,6 +30,14 @@ class LoginError(QueryError):
     """The credentials were rejected, or are missing."""
 
 
+class Watched(NamedTuple):
+    """The servers that one sentinel monitors."""
+
+    primary: str  # its run ID
+    replicas: Mapping[Address, str]  # run IDs; "" for one that has not answered the sentinel
+    unannounced: int = 0  # further replicas, which have `replica-announced no`
+
+
 class Votes(NamedTuple):
     """One sentinel's report: its latest election epoch, and whether it can lead an election."""
 
@@ -40,6 +48,7 @@ class Votes(NamedTuple):
     config_epoch: int = 0  # the epoch of the latest failover that it knows to have succeeded
     down_after_ms: int | None = None
     fault: str = ""  # like `problem`, but an ordinary failover would not work either
+    watched: Watched | None = None
 
 
 class Queries:
@@ -76,14 +85,17 @@ class Queries:
         await self._ask(sentinel, ("FAILOVER", self._config["sentinel-group"], "COORDINATED"))
 
     async def votes(self, sentinel: Address) -> Votes | None:
-        questions = [(word, self._config["sentinel-group"]) for word in ("LEADER-EPOCH", "MASTER")]
+        name = self._config["sentinel-group"]
+        questions = [(word, name) for word in ("LEADER-EPOCH", "MASTER", "REPLICAS")]
         try:
-            id, report, flat = await self._ask(sentinel, ("MYID",), *questions)
+            id, report, flat, listed = await self._ask(sentinel, ("MYID",), *questions)
             epoch, count, problem, *rest = report
             group = _pairs(flat)
             settings = int(group["config-epoch"]), int(group["down-after-milliseconds"])
             fault = str(rest[0]) if rest else ""  # 0.4.0 reports none
-            return Votes(str(id), int(epoch), int(count), str(problem), *settings, fault)
+            replicas = {(x["ip"], int(x["port"])): x["runid"] for x in map(_pairs, listed)}
+            watched = Watched(group["runid"], replicas, int(group["num-slaves"]) - len(listed))
+            return Votes(str(id), int(epoch), int(count), str(problem), *settings, fault, watched)
         except LoginError:
             return Votes("", fault="rejects sentinel-auth-pass")
         except QueryError as error:

@@ -18,11 +18,12 @@ from replication.election.identity import Identity
 from replication.status import ReplicaStatus, Status
 from router.config import Config
 from router.control.group.membership.elections import Elections
-from router.control.group.membership.queries import Votes
+from router.control.group.membership.queries import Votes, Watched
 from router.control.group.membership.roster import Roster
 
 SERVERS = [("server", port) for port in (1, 2, 3)]
 SENTINELS = [("sentinel", port) for port in (1, 2, 3)]
+WATCHED = Watched("1", {at: str(at[1]) for at in SERVERS[1:]})
 UNLISTED = "10.0.0.1", 1
 
 
@@ -33,7 +34,7 @@ def member_info(name):
 class Member:
     def __init__(self, stored_epoch=1, promised=NONE):
         self.infos = {at: member_info(str(at[1])) for at in SERVERS}
-        self.votes = {at: Votes(str(at), 1, 3, "") for at in SENTINELS}
+        self.votes = {at: Votes(str(at), 1, 3, "", watched=WATCHED) for at in SENTINELS}
         config = Config()
         config.values |= {
             "min-sync-replicas": 1,
@@ -94,7 +95,9 @@ def test_a_replica_that_confirms_must_be_identified_as_a_member(answer):
     member.attach(can_promise=True)
     assert "10.0.0.1:1 acts as a member" in member.survey()
     member.replication.replicator.tell.assert_not_called()
-    member.replication.primary = SERVERS[1]
+    member.replication.primary, member.infos[SERVERS[1]]["role"] = SERVERS[1], "master"
+    watched = Watched("2", dict.fromkeys(SERVERS[::2], ""))
+    member.votes |= {at: one._replace(watched=watched) for at, one in member.votes.items()}
     assert member.survey() is None
 
 
@@ -203,9 +206,6 @@ def test_members_that_differ_in_databases(others, is_active, priority):
 
 def test_the_guarantee_is_inactive_while_a_replica_is_writable():
     member = Member()
-    member.config.values["replica-read-only"] = False
-    assert "replica-read-only" in member.survey()
-    member.config.values["replica-read-only"] = True
     member.infos[SERVERS[2]]["slave_read_only"] = "0"
     assert "replica-read-only" in member.survey()
     assert member.elections.is_binding
@@ -217,3 +217,22 @@ def test_a_sentinel_that_refuses_the_query_is_reported_but_has_no_vote():
     assert member.survey() == "sentinel sentinel:2 refuses"
     assert member.elections.is_binding
     assert not member.would_follow(1)
+
+
+@pytest.mark.parametrize(
+    ("watched", "reason"),
+    [
+        (None, "do not answer"),
+        (Watched("2", {}), "do not name"),
+        (Watched("1", {SERVERS[1]: "2", UNLISTED: "outsider"}), "have not found"),
+        (Watched("1", {SERVERS[1]: "", UNLISTED: "3"}), "None"),
+        (Watched("1", {SERVERS[1]: "2"}, unannounced=1), "None"),
+    ],
+)
+def test_the_guarantee_needs_most_sentinels_to_monitor_the_whole_group(watched, reason):
+    member = Member()
+    for at in SENTINELS[:2]:
+        assert member.survey() is None
+        member.votes[at] = watched and member.votes[at]._replace(watched=watched)
+    assert reason in str(member.survey())
+    assert member.elections.is_binding
