@@ -118,6 +118,13 @@ groups:
           severity: warning
         annotations:
           summary: A failover can lose writes despite min-sync-replicas. Run shardctl doctor.
+      - alert: ShardisConfigDrift
+        expr: shardis_shared_config_drift == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A failover could change the group's users or settings. Run shardctl doctor.
       - alert: ShardisReplicaLagging
         expr: redis_connected_slave_lag_seconds > 10 or shardis_connected_replica_lag_bytes > 128e6
         for: 2m

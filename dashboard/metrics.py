@@ -256,6 +256,12 @@ class Scrape(Collector):
             "Replicas that have disconnected and not been replaced, or are missing from the group.",
             max(len(look.info.get("lost_replicas", "").split()), look.number("missing_replicas")),
         )
+        if shared := look.info.get("shared_config"):
+            yield gauge(
+                "shardis_shared_config_drift",
+                "1 if the group's members differ in users or settings, or cannot exchange them.",
+                int(shared == "drift"),
+            )
         if guarantee := look.info.get("sync_guarantee"):
             yield gauge(
                 "shardis_sync_guarantee_inactive",

@@ -83,7 +83,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
     checks_only = words[:1] == ["--check-system"]
     if checks_only:
         words.pop(0)
-    config = Config()
+    config = Config(start_directory=os.getcwd())
     text = ""
     try:
         if words and not words[0].startswith("-"):
@@ -93,8 +93,8 @@ def read_command_line(arguments: Sequence[str]) -> Config:
             from_input, options = option_lines(words, first=False)
         else:
             from_input, options = option_lines(words)
-        if from_input:
-            text += source_text(sys.stdin.buffer.read())
+        piped = source_text(sys.stdin.buffer.read()) if from_input else ""
+        text, config.overrides = text + piped, f"{piped}\n{options}"
         config.load(text, options)
     except FileUnreadable as error:
         # Format it as a log line by hand: logging cannot be set up without the configuration.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from actors.ipc.messages import ChangeUsers
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
-from protocol.settings.words import bytes_of
+from protocol.settings.words import bytes_of, text_of
 from protocol.table import NativeTable
 from protocol.version import REPORTED
 from router.acl.catalog import Catalog
@@ -28,7 +28,7 @@ from router.acl.rules import (
 )
 from router.common.log import logger
 from router.config.reader import normalized
-from router.config.rewriter import replace_file
+from router.config.rewriter import replace_file, unloadable
 from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER
 from sessions.acl.key_names import may_see_key_names
 from sessions.acl.permissions import PERMITTED, Permissions
@@ -66,7 +66,6 @@ class Acl:
         self.numbers: dict[bytes, int] = {DEFAULT_USER: DEFAULT_NUMBER}
         self.next_number = DEFAULT_NUMBER + 1
         self.users: dict[bytes, User] = {DEFAULT_USER: self._open_user()}
-        self.is_file_saved = False  # the ACL file comes from ACL SAVE, possibly with edits
         self.set_password(config["requirepass"])
         self._load_configured()
         if config["requirepass"] and self.default.nopass:
@@ -246,15 +245,6 @@ class Acl:
                 f"Error loading ACLs, opening file '{path}': {error.strerror}"
             ) from None
 
-    def definitions_in(self, content: bytes) -> dict[bytes, list[str]]:
-        """Parse the ACL file text `content`, and return each user's rules without applying them.
-
-        Return an empty dict if the file is invalid.
-        """
-        users, errors = self._parse(content, b"")
-        users.setdefault(DEFAULT_USER, self._open_user())
-        return {} if errors else {name: user.definition() for name, user in users.items()}
-
     def load_file(self, content: bytes | None = None) -> ChangeUsers:
         """Replace all users with those in the ACL file, or in `content` if it is given.
 
@@ -273,7 +263,6 @@ class Acl:
         if DEFAULT_USER not in self.users:
             self._put(self._open_user())
         self.mark_saved()
-        self.is_file_saved = is_saved(content)
         lost = {
             name: remaining_channels_if_revoked(before[name], self.users[name])
             for name in kept & set(before)
@@ -333,14 +322,11 @@ class Acl:
         """Write all users into the ACL file, atomically. Raises OSError."""
         path = os.path.join(os.getcwd(), self.config["aclfile"])
         saved = self.definitions()
-        await CONFIG_DISK.run(replace_file, path, b"".join(line + b"\n" for line in self.lines()))
-        self.loaded, self.is_file_saved = saved, True
-
-
-def is_saved(content: bytes) -> bool:
-    """Whether the text of an ACL file seems to come from ACL SAVE, possibly with later edits."""
-    # ACL SAVE writes this flag, which people omit. Redis 7.2 would reject a comment as a mark.
-    return b"sanitize-payload" in content
+        content = b"".join(line + b"\n" for line in self.lines())
+        if errors := self._parse(content, bytes_of(path))[1]:
+            raise unloadable(text_of(errors[0]))
+        await CONFIG_DISK.run(replace_file, path, content)
+        self.loaded = saved
 
 
 def remaining_channels_if_revoked(old: User, new: User) -> list[bytes] | None:

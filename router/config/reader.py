@@ -81,12 +81,13 @@ def read_lines(
     finish: Callable[[], None],
     files: list[str] | None = None,
     options: str = "",
+    locate: Callable[[str], str] = str,
 ) -> None:
     """Call `apply` with the words of each line of a config text, expanding includes in place.
 
     `finish` is called at the end of the text and of each included file, unless there was an error.
     The paths of included files are appended to `files`. `options` has further lines, which were
-    given on the command line.
+    given on the command line. `locate` resolves an include's path.
 
     Either callback may raise ValueRefused. Reading then continues, and the errors are raised
     together as one ConfigError.
@@ -128,7 +129,8 @@ def read_lines(
         elif depth >= INCLUDE_DEPTH_MAX:
             raise ValueRefused("Includes are nested too deeply; check for an include cycle")
         else:
-            read(read_text(words[1], files), f"\nThis line is in '{words[1]}'.", depth + 1)
+            included = read_text(locate(words[1]), files)
+            read(included, f"\nThis line is in '{words[1]}'.", depth + 1)
 
     try:
         read(f"{text}\n{options}", "", 0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,16 +24,25 @@ from router.config.directives import (
     Mark,
     lookup,
 )
+from router.config.endpoints import availability_conflict
 from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
 from router.config.module_options import MODULE_DIRECTIVES_WITHOUT_EFFECT, directives_in
 from router.config.newer import ALIASES, ALIASES_74, KINDS_74, SUBSTITUTES, WITHOUT_EFFECT
 from router.config.no_effect import NOT_ACTED_ON
-from router.config.reader import read_lines, suggestion
-from router.config.rewriter import CHECKSUM, rewrite_file
+from router.config.reader import ConfigError, read_lines, source_text, suggestion
+from router.config.rewriter import (
+    REGENERATED,
+    present_text,
+    replace_file,
+    rewrite_file,
+    rewritten,
+    unloadable,
+)
 
 WRONG_NUMBER = "wrong number of arguments"
 NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"
+NEEDS_READ_ONLY = "min-sync-replicas requires replica-read-only yes"
 LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
 
 
@@ -63,6 +72,10 @@ class Config:
     changed: set[str] = field(default_factory=set)  # directives set at run time
     loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
     opens_log: bool = True  # whether `load` validates `logfile` by opening or creating it
+    start_directory: str = ""  # the working directory before any `dir` line
+    has_relative_dir: bool = False  # in the last `dir` line
+    overrides: str = ""  # the lines from standard input and the command line
+    is_regenerated: bool = False  # the file has the line REGENERATED
     has_temporary_link: bool = False  # during MIGRATE-FROM: CONFIG REWRITE skips LINK_DIRECTIVES
 
     def __post_init__(self) -> None:
@@ -100,7 +113,39 @@ class Config:
         `dir` takes effect immediately, so later relative paths are resolved against it.
         """
         read_lines(text, self._load_words, self._check_all, self.files, options)
-        self.loaded = self.snapshot()
+        if self["min-sync-replicas"] and not self["replica-read-only"]:
+            self.remarks.append(f"replica-read-only no is refused: {NEEDS_READ_ONLY}")
+            self.values["replica-read-only"] = True
+        self.loaded, self.is_regenerated = self.snapshot(), REGENERATED in text
+
+    def try_loading(self, text: str) -> Config:
+        """Return what a restart would load if the config file were `text`. Raises OSError.
+
+        Unlike `load`, this does not change the working directory.
+        """
+        trial = Config(values={"dir": self.start_directory}, opens_log=False)
+
+        def locate(path: str) -> str:
+            return os.path.join(trial["dir"], path)
+
+        def apply(words: list[str]) -> None:
+            if words[0] == "dir" and len(words) == 2:
+                trial.values["dir"] = os.path.realpath(locate(words[1]))
+                if not os.path.isdir(trial["dir"]):
+                    raise ValueRefused("No such file or directory")
+            else:
+                trial._load_words(words)
+
+        try:
+            whole = source_text(bytes_of(text)) + self.overrides
+            read_lines(whole, apply, trial._check_all, locate=locate)
+        except ConfigError as error:
+            # Leave out the quoted lines, which may hold passwords.
+            lines = (x for x in str(error).split("\n") if not x.startswith((">>>", "***")))
+            raise unloadable(". ".join(filter(None, lines))) from None
+        if conflict := availability_conflict(trial.values):
+            raise unloadable(conflict)
+        return trial
 
     def _load_words(self, words: list[str]) -> None:
         name, arguments = words[0], words[1:]
@@ -127,6 +172,7 @@ class Config:
         self.values[directive.name] = value
         if isinstance(directive.kind, Directory):
             _enter(value)
+            self.has_relative_dir = not os.path.isabs(arguments[0])
         if directive.name in NOT_ACTED_ON and NOT_ACTED_ON[directive.name].taken:
             changed = value != directive.default_value()
             if changed and directive.name not in self.accepted:
@@ -237,12 +283,13 @@ class Config:
         loading: bool = False,
         *,
         upgrading: bool = False,
+        inherited: bool = False,
     ) -> dict[str, Any]:
         """Validate the (name, value) `pairs` of a CONFIG SET, and return the parsed values by name.
 
         Nothing is changed. `local` means that the client is on this machine, and `loading` that the
         dataset is still loading. `upgrading` means that the values come from the old server in a
-        live upgrade. Raises SetError.
+        live upgrade, and `inherited` that they come from the group. Raises SetError.
         """
         allowed = self["enable-protected-configs"]
         protected = (
@@ -295,6 +342,14 @@ class Config:
             if name == "min-sync-replicas" and value and self["cluster-enabled"]:
                 raise set_failed(name, NO_SYNC_IN_CLUSTER)
             changes[directive.name] = _clamped(directive, value)
+        after = self.values | changes
+        if after["min-sync-replicas"] and not after["replica-read-only"]:
+            if not (upgrading or inherited):
+                name = (
+                    "replica-read-only" if "replica-read-only" in changes else "min-sync-replicas"
+                )
+                raise set_failed(name, NEEDS_READ_ONLY)
+            changes["replica-read-only"] = True  # no client can be told, so keep the guarantee
         return changes
 
     def commit(self, changes: dict[str, Any]) -> None:
@@ -319,14 +374,20 @@ class Config:
     # CONFIG REWRITE
 
     def rewrite(
-        self, all_values: bool = False, users: Sequence[str] = (), checksum: str = ""
+        self,
+        all_values: bool = False,
+        users: Sequence[str] = (),
+        check_users: Callable[[Config, Collection[str]], None] = lambda *_: None,
     ) -> None:
         """Write the current values and the ACL lines in `users` to the config file. Raises OSError.
 
         A directive at its default value is normally not added to the file, unless `all_values` is
-        set. A `checksum` is written as a comment.
+        set. The file is installed only if it loads. `check_users` gets the result of that, and the
+        names of the users that were left out because they are defined elsewhere.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
+        if self.has_relative_dir and "dir" in self.options:
+            skipped |= {"dir"}  # the option would be resolved against the new line
         new = [
             (
                 directive.name,
@@ -341,12 +402,17 @@ class Config:
         ]
         if all_values:
             new = [(name, Rewritten(one.lines, (True,) * len(one.lines))) for name, one in new]
-        new.append(("user", Rewritten(tuple(users), (True,) * len(users))))
-        if checksum:
-            new.append((CHECKSUM, Rewritten((CHECKSUM + checksum,), (True,))))
-        rewrite_file(self.file, new)
-        written = self.values.keys() - self.options - skipped
-        self.loaded |= {name: self.requested(name) for name in written}
+        old = present_text(self.file)
+
+        def with_users(*lines: str) -> str:
+            return rewritten(old, [*new, ("user", Rewritten(lines, (True,) * len(lines)))])
+
+        external = {name for name, *_ in self.try_loading(with_users()).lines.get("user", [])}
+        text = with_users(*(line for line in users if line.split(" ")[1] not in external))
+        check_users(trial := self.try_loading(text), external)
+        replace_file(self.file, bytes_of(text))
+        # An included file can override what was written.
+        self.loaded |= {name: trial[name] for name in trial.values.keys() - self.options - skipped}
 
     def rewrite_role(self) -> None:
         """Write `replicaof` to the config file, and leave the other lines alone. Raises OSError."""

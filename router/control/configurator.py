@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files.ownership import DirectoryInUse
 from protocol.errors import CommandError
 from protocol.settings.words import text_of
+from router.acl.saving import require_users
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
@@ -38,6 +40,7 @@ from router.control.topology.resizing.resizer import ResizeError, Resizer
 from router.control.topology.retry import MoveError
 from router.control.topology.slot_migration.mover import SlotMover
 from router.control.user_changes import UserChanges
+from sessions.acl.accounts import DEFAULT_USER
 from sessions.net.tls_context import TlsError
 from sessions.stats.slowlog import DIRECTIVES
 
@@ -97,14 +100,14 @@ class Configurator:
         """Apply the (name, value) `pairs` atomically, in all this server's processes.
 
         `local` means that the client is on this machine, and `in_exec` that it is running an EXEC.
-        With `keeps_users`, setting requirepass does not change the default user's password. Raises
-        SetError.
+        `keeps_users` marks the group's values, whose requirepass does not change the default user's
+        password. Raises SetError.
         """
         await self._admit(pairs, local, in_exec)
         # Changes run one at a time, so that all processes see them in the same order.
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):
-                changes = self._check(pairs, local, in_exec)
+                changes = self._check(pairs, local, in_exec, inherited=keeps_users)
                 if not (may_wait and self.resizer.has_to_wait(changes)):
                     await self._change(changes, in_exec, keeps_users)
                     return
@@ -117,15 +120,17 @@ class Configurator:
 
         In a sentinel group, a rewrite `by_sentinel` stores only the role. Sentinels send one at
         each failover, even that of a restart, and it must not erase an operator's pending edits.
+        So does any rewrite of a regenerated file, whose next version would count as a rollback.
         """
         if not self.config.file:
             raise CommandError(b"ERR The server is running without a config file")
+        needs_role = by_sentinel or self.config.is_regenerated
         try:
-            if by_sentinel and self.users.sharing is not None:
+            if needs_role:  # first, so that the role is stored even if the rest is refused
                 copied = copy.deepcopy(self.config)
                 await CONFIG_DISK.run(copied.rewrite_role)
                 self.config.loaded["replicaof"] = copied.loaded["replicaof"]
-            else:
+            if not needs_role or self.users.sharing is None:
                 await self._rewrite_all(all_values)
         except OSError as error:
             logger.warning("CONFIG REWRITE failed: %s", error.strerror)
@@ -134,14 +139,14 @@ class Configurator:
         logger.info("CONFIG REWRITE executed with success.")
 
     async def _rewrite_all(self, all_values: bool) -> None:
-        config, acl, sharing = self.config, self.acl, self.users.sharing
+        config, acl = self.config, self.acl
         async with self.users.writing_files():
             # If there is an ACL file, users are stored there instead of in the config file.
             lines = [] if config["aclfile"] else map(text_of, acl.lines())
             # Use copies, as other clients may change the config and users during the write.
             copied, definitions = copy.deepcopy(config), acl.definitions()
-            checksum = "" if sharing is None else sharing.state.sign_rewrite()
-            await CONFIG_DISK.run(copied.rewrite, all_values, list(lines), checksum)
+            check = partial(require_users, definitions, acl.catalog)
+            await CONFIG_DISK.run(copied.rewrite, all_values, list(lines), check)
             config.loaded = copied.loaded
             if not config["aclfile"]:
                 acl.loaded = definitions
@@ -192,7 +197,12 @@ class Configurator:
                 raise set_failed("shards", str(error)) from None
 
     def _check(
-        self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
+        self,
+        pairs: list[tuple[bytes, bytes]],
+        local: bool,
+        in_exec: bool,
+        *,
+        inherited: bool = False,
     ) -> dict[str, Any]:
         """Validate a CONFIG SET and return the new values by directive. Raises SetError.
 
@@ -201,7 +211,7 @@ class Configurator:
         is_loading = self.supervisor.is_loading or self.resync.is_active
         # `appendonly` decides which files a restarting shard loads.
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
-        changes = self.config.prepare(pairs, local, is_loading)
+        changes = self.config.prepare(pairs, local, is_loading, inherited=inherited)
         check_worker_count(self.supervisor, changes, in_exec, auto=self.reshaper.active)
         self.resizer.check(changes, in_exec)
         for name in changes.keys() & {"sentinel-addresses", "sentinel-servers"}:
@@ -252,6 +262,8 @@ class Configurator:
             self.bus.configure(changes)
         self.stats.monitor.apply({name: self.config[name] for name in DIRECTIVES})
         if "requirepass" in changes and not keeps_users:
+            if rules := self.users.shared_rules(DEFAULT_USER):
+                self.acl.set_user(DEFAULT_USER, rules)
             await self.users.publish_users(self.acl.set_password(changes["requirepass"]))
         if "shards" in changes:
             await self.reshaper.configured(auto=turns_auto)

@@ -41,6 +41,10 @@ class UserChanges:
         """
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
+    def shared_rules(self, user: bytes) -> list[bytes]:
+        """Return the rules to apply before a command's, so that it starts from the group's user."""
+        return [] if self.sharing is None else self.sharing.state.shared_rules(user)
+
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Send an ACL change to this server's processes, and record it for the sentinel group.
 

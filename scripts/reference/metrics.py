@@ -15,7 +15,7 @@ OPTIONAL_FIELDS = (
     *("master_sync_total_bytes:2", "master_sync_read_bytes:1", "slave_priority:1"),
     *("slave_repl_offset:1", "slave_read_repl_offset:1"),
     "slave0:ip=replica,port=1,state=online,offset=0,lag=0",
-    *("backup_followers:1", "backup_age_seconds:1", "sync_guarantee:active"),
+    *("backup_followers:1", "backup_age_seconds:1", "sync_guarantee:active", "shared_config:ok"),
     "search_index_0:name=index,docs=0,memory=0,failures=0,percent_indexed=100",
     *(f"{name}:0" for name in OWN_METRICS),
 )

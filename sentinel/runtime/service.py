@@ -150,6 +150,12 @@ class Service(Barriers):
     def writing_files(self) -> contextlib.nullcontext[None]:
         return contextlib.nullcontext()
 
+    def shared_rules(self, user: bytes) -> list[bytes]:
+        return []
+
+    async def send_users(self, message: ChangeUsers) -> None:
+        self.dispatcher.change_users(message)
+
     async def publish_users(self, message: ChangeUsers, named: object = ()) -> None:
         self.dispatcher.change_users(message)
 

@@ -39,6 +39,10 @@ class System:
         self.on_event: Callable[[str, str], None] | None = None
         self.certificates = CertificateWatcher(self.config.values)
         self.load_tls()
+        # Included users are saved only once they change, as a copy would hide later edits there.
+        defined = {("user", name) for name, *_ in self.config.lines.get("user", [])}
+        included, lines = defined - self.config.own, map(text_of, self.acl.lines())
+        self._included_users = {one for one in lines if tuple(one.split(" ")[:2]) in included}
         self._writer = ConfigWriter(self.config.file, self._directives)
 
     def load_tls(self) -> None:
@@ -83,7 +87,8 @@ class System:
         os._exit(SIMULATED_CRASH_CODE)
 
     def _directives(self) -> Directives:
+        users = () if self.config["aclfile"] else map(text_of, self.acl.lines())
         return {
             "loglevel": [f"loglevel {self.state.settings.loglevel}"],
-            "user": [] if self.config["aclfile"] else list(map(text_of, self.acl.lines())),
+            "user": [line for line in users if line not in self._included_users],
         }

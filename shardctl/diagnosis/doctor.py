@@ -165,9 +165,9 @@ def unloaded_data(facts: Facts) -> Iterator[Finding]:
     if kind == "rdb":
         yield wrong(
             f"The snapshot in {directory} was not loaded: the server started with appendonly yes.",
-            "The next save will replace it. To load it instead of the current data, run SHUTDOWN "
-            "NOSAVE, start with --appendonly no, then run CONFIG SET appendonly yes. Use "
-            "appendonly yes for all later starts.",
+            "To load it instead of the current data, run SHUTDOWN NOSAVE, start with --appendonly "
+            "no, then run CONFIG SET appendonly yes. Use appendonly yes for all later starts. "
+            "After the next save, only its copy in superseded-* is left: see the server log.",
         )
     elif kind == "aof":
         yield wrong(
@@ -283,7 +283,8 @@ def shared_config(facts: Facts) -> Iterator[Finding]:
         if " differs in " in text:
             remedy = (
                 "A failover would change this. Set it once on any member, with CONFIG SET, ACL "
-                "SETUSER or ACL DELUSER. Set a local directive on each member."
+                "SETUSER, ACL DELUSER or ACL LOAD, or give every member the same edit and restart "
+                "it. Set a local directive on each member."
             )
         else:
             remedy = (

@@ -413,6 +413,7 @@ def test_every_query_of_the_grafana_dashboard_has_its_metrics(
     # A standalone server has no series for replication or backups.
     replicated = parsed(f"{primary(7)} {UP}150 backup_age_seconds:1")
     known |= {family.name for family in replication_metrics(replicated, "")}
+    known.add("shardis_shared_config_drift")  # only in a group
     known.add("shardis_sync_guarantee_inactive")  # see test_held_replies_are_reported
     wanted = {name for query in queries for name in re.findall(r"\b(?:redis|shardis)_\w+", query)}
     assert wanted <= known, wanted - known

@@ -54,6 +54,7 @@ CASES = [
     ({"redis_master_link_up": "0+0x10"}, "ReplicaLinkDown"),
     ({"shardis_lost_replicas": "1+0x10"}, "ReplicaLost"),
     ({"shardis_sync_guarantee_inactive": "1+0x10"}, "SyncGuaranteeInactive"),
+    ({"shardis_shared_config_drift": "1+0x10"}, "ConfigDrift"),
     ({"redis_connected_slave_lag_seconds": "11+0x10"}, "ReplicaLagging"),
     ({"shardis_connected_replica_lag_bytes": "200000000+0x10"}, "ReplicaLagging"),
     ({"shardis_backup_age_seconds": "61+0x10"}, "BackupBehind"),

@@ -124,7 +124,16 @@ def test_changes_reach_every_member_and_survive_failures(fleet):
         one.start(wait=False)
     for one in settle(group):
         check(one)
-    group.until(lambda: all(one.ask("CONFIG GET timeout")[1] == "500" for one in group.servers))
+    group.until(lambda: all("differs in timeout" in str(info(one)) for one in group.servers))
+    assert [one.ask("CONFIG GET timeout")[1] for one in (a, b, c)] == ["0", "500", "0"]
+    assert "edited file differs in timeout" in doctor(b)
+    for one in a, c:
+        one.crash()
+        one.file.write_text(one.file.read_text() + "\ntimeout 500\n")
+        one.start(wait=False)
+    group.until(
+        lambda: "set timeout" in json.loads((b.directory / SHARED_FILE).read_text())["entries"]
+    )
     group.until(lambda: all(info(one)["shared_config"] == "ok" for one in group.servers))
 
 
@@ -154,7 +163,7 @@ def test_without_min_sync_replicas_the_one_address_revives_no_password(fleet):
     assert c.ask("CONFIG SET shared-config-quorum no") == c.ask("CONFIG SET hz 20") == "OK"
 
 
-def test_acl_load_spreads_but_restores_no_revoked_password(fleet, tmp_path):
+def test_acl_load_spreads_and_can_be_rolled_back(fleet, tmp_path):
     files = [tmp_path / f"{number}.acl" for number in range(3)]
     for file in files:
         file.write_text("user app on >first\nuser gone on >x\n")
@@ -164,8 +173,10 @@ def test_acl_load_spreads_but_restores_no_revoked_password(fleet, tmp_path):
     files[0].write_text("user app on >second\n")
     assert a.ask("ACL LOAD") == "OK"
     assert b.ask("ACL USERS") == ["app", "default"]
-    assert "has revoked" in b.ask("ACL LOAD")
     assert (logs_in(b, "app", "first"), logs_in(b, "app", "second")) == (False, True)
+    assert b.ask("ACL LOAD") == "OK"
+    group.until(lambda: logs_in(a, "app", "first"))
+    assert not logs_in(a, "app", "second")
     with contextlib.ExitStack() as stack:
         for pid in c.pids():
             stack.enter_context(processes.stopped(pid))

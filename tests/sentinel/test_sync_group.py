@@ -250,13 +250,24 @@ def test_the_guarantee_is_inactive_while_a_sentinel_cannot_act(fleet):
     await_reason(group, a, "rejects sentinel-auth-pass")
 
 
-def test_a_replica_that_becomes_read_only_drops_its_local_writes(fleet):
-    group = Group(fleet, lines=[(*ON, "replica-read-only no")] * 3)
+def test_replicas_cannot_be_writable_under_the_guarantee(fleet):
+    group = Group(fleet, lines=[("replica-read-only no",)] * 3)
     a = group.primary()
     b = next(one for one in group.servers if one is not a)
     increment(group, a, 1)
     group.until(lambda: b.ask("GET n") == "1")
     assert b.ask("SET n local") == "OK"
-    assert a.ask("CONFIG SET replica-read-only yes") == "OK"
+    assert "requires replica-read-only yes" in a.ask("CONFIG SET min-sync-replicas 1")
+    assert a.ask("CONFIG SET replica-read-only yes min-sync-replicas 1") == "OK"
     group.until(lambda: b.ask("GET n") == "1")
     increment(group, await_active(group)[0], 2)
+    assert "requires replica-read-only yes" in b.ask("CONFIG SET slave-read-only no")
+
+
+def test_a_sentinel_that_watches_a_replica_ends_the_guarantee(fleet):
+    group = Group(fleet, lines=[ON] * 3)
+    a, b, _ = await_active(group)
+    assert group.sentinel.ask("SENTINEL REMOVE main") == "OK"
+    assert group.sentinel.ask(f"SENTINEL MONITOR main 127.0.0.1 {b.port} 1") == "OK"
+    for one in a, b:
+        await_reason(group, one, "do not name this group's primary")

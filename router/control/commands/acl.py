@@ -10,7 +10,6 @@ from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F
 from protocol.errors import SHOWN_BYTES_MAX, CommandError, bad_subcommand, quoted, wrong_count
 from protocol.introspection.help import help_reply
-from protocol.settings.words import bytes_of
 from router.acl.log import AclLog
 from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spaces
 from router.acl.users import UsersError
@@ -53,14 +52,6 @@ NOT_SAVED = (
 BAD_BITS = (
     b"ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
     b"number up to %d" % BITS_MAX
-)
-REVOKED = (
-    b"ERR The ACL file gives user '%b' a password or nopass that the group has revoked. Update the "
-    b"file, for example with ACL SAVE, or restore that access with ACL SETUSER"
-)
-OUTDATED = (
-    b"ERR This server's ACL file lacks a change that the group has made to user '%b'. Add it to "
-    b"the file, or undo it with ACL SETUSER or ACL DELUSER. ACL SAVE overwrites the file"
 )
 NO_USER = b"ERR User '%b' not found"
 NO_COMMAND = b"ERR Command '%b' not found"
@@ -145,7 +136,8 @@ async def acl_setuser(call: Call, acl: Acl, users: UserChanges) -> None:
     passwords = [rule[1:] for rule in call.args[3:] if rule.startswith(b">")]
     async with users.group_change(call.caller, passwords=passwords):
         try:
-            message = acl.set_user(call.args[2], call.args[3:])
+            rules = [*users.shared_rules(call.args[2]), *call.args[3:]]
+            message = acl.set_user(call.args[2], rules)
         except UnmatchedParenthesis as error:
             raise CommandError(UNMATCHED % quoted(error.rule)) from None
         except RuleError as error:
@@ -179,16 +171,12 @@ async def acl_load(
         raise CommandError(NO_FILE)
     try:
         content = await CONFIG_DISK.run(acl.read_file)
-        async with users.group_change(call.caller):
-            state = None if sharing is None else sharing.state
-            if state and (names := state.revoked_in(acl.definitions_in(content))):
-                raise CommandError(REVOKED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
-            if state and (names := state.undone_by(content)):
-                raise CommandError(OUTDATED % quoted(bytes_of(names[0]), SHOWN_BYTES_MAX))
+        passwords = [word[1:] for word in content.split() if word.startswith(b">")]
+        async with users.group_change(call.caller, passwords=passwords):
             message = acl.load_file(content)
-            if state:
-                state.note_load()
-            await users.publish_users({**message, "caller": call.caller["id"]})
+            if sharing is not None:
+                sharing.state.record_load()
+            await users.send_users({**message, "caller": call.caller["id"]})
     except UsersError as error:
         raise CommandError(b"ERR " + str(error).encode(errors="surrogateescape")) from None
     call.reply.ok()

@@ -9,8 +9,8 @@ merge. This module does no I/O. The keys and their values are:
     login HASH        a (masteruser, masterauth) pair that a server has used, keyed by its hash
     script SHA1       a script's text
     flush             no value. Its timestamp is that of the last SCRIPT FLUSH
-    edit KEY          a hash of the value that an operator gave KEY in a config or ACL file. It
-                      keeps the same edit on another server from being applied again
+    acl-load          no value. Its timestamp is that of the last ACL LOAD, after which a user
+                      without entries does not exist
     settled           no value. All servers have stored the changes up to its timestamp
 """
 
@@ -26,7 +26,7 @@ USER: Final = "user "
 LOGIN: Final = "login "
 SCRIPT: Final = "script "
 FLUSH: Final = "flush"
-EDIT: Final = "edit "
+ACL_LOAD: Final = "acl-load"
 SETTLED: Final = "settled"
 
 REMOVED: Final = "~"
@@ -114,9 +114,6 @@ class Ledger:
         self._digest = ""
         self._encoded: dict[str, Encoded] = {}
         self.merge(entries)
-
-    def copy(self) -> Ledger:
-        return Ledger(self._clock, self.entries)
 
     @property
     def digest(self) -> str:

@@ -28,7 +28,13 @@ from typing import Any, Final
 from router.control.group.membership.decision import Address, info_fields
 from router.control.group.membership.queries import LoginError, Queries, QueryError
 from router.control.group.shared_config.claims import Claims, Known, parse_claims
-from router.control.group.shared_config.ledger import USER, Entries, fingerprint, parse_entries
+from router.control.group.shared_config.ledger import (
+    LOGIN,
+    USER,
+    Entries,
+    fingerprint,
+    parse_entries,
+)
 from router.control.group.shared_config.origin import Origin
 from router.control.group.shared_config.state import SharedState
 
@@ -67,6 +73,7 @@ class Peer:
     is_slow: bool = False
     error: str = ""
     differences: list[str] = field(default_factory=list)  # users and settings that differ from ours
+    view: tuple[str, dict[str, str]] | None = None  # with the ledger digest that both sides had
     claims: Known = field(default_factory=dict)  # as of round `answered`
     task: asyncio.Task[None] | None = None
 
@@ -168,6 +175,7 @@ class Peers:
             self._progress.set()
 
     async def _visit(self, peer: Peer, round: int) -> None:
+        peer.view = None
         try:
             if (peer.kind is Kind.MEMBER and not peer.error) or await self._identify(peer):
                 digest = self._state.ledger.digest
@@ -232,7 +240,8 @@ class Peers:
             # Ignore a directive that only one side has, since the peer may run another release.
             keys = {key for key in view.keys() ^ theirs.keys() if key.startswith(USER)}
             keys.update(key for key in view.keys() & theirs.keys() if view[key] != theirs[key])
-            peer.differences = sorted(keys)
+            # Each member may have a login of its own.
+            peer.differences, peer.view = sorted(keys - {LOGIN}), (digest, theirs)
         peer.claims = claims  # only now do we have the changes of those that were released
         return bool(reply["is_stored"])
 

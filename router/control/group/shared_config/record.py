@@ -9,20 +9,27 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from persistence.files import durable
 from router.control.group.shared_config.ledger import Entries, is_valid_key, parse_entries
 
 FORMAT: Final = 1
 MODE: Final = 0o600
-OLD_ACL_FILES_MAX: Final = 1000
 
 View = dict[str, str]
 """The users and settings in a server's config and ACL files, by ledger key (see ledger.py).
 
 Settings that have their default value are left out.
 """
+
+
+class Local(NamedTuple):
+    """A value from this member's files that the group does not share (see local_values.py)."""
+
+    value: str  # JSON for a user's facets, and for a (masteruser, masterauth) pair
+    shared: str  # the value that it overrides
+    stamp: int  # when the group had last set that
 
 
 @dataclass(slots=True)
@@ -35,28 +42,18 @@ class Record:
 
     monitors: Sequence[str]  # "GROUP at ADDRESS" for each sentinel and server; identifies the group
     entries: Entries = field(default_factory=dict)  # the shared users, settings and scripts
-    # The files as they were at startup. A deployment may regenerate them, which is not an edit.
-    # A startup from a file that CONFIG REWRITE or ACL SAVE produced keeps the earlier value.
-    at_start: View = field(default_factory=dict)
     current: View = field(default_factory=dict)  # the files as last loaded or written
     writing: View | None = None  # what a CONFIG REWRITE or ACL SAVE in flight is writing
-    as_of: int = 0  # the ledger's highest timestamp when `current` last changed
-    acl_as_of: int | None = None  # the same for the ACL file alone, if it has its own
-    edited_at: int = 0  # the timestamp for the edits that are not shared yet; 0 without any
-    checksum: str = ""  # in the config file, as last loaded or written
-    old_acl_files: Sequence[str] = ()  # fingerprints of replaced ACL files, oldest first
-
-    def note_old_acl_file(self, fingerprint: str) -> None:
-        others = (one for one in self.old_acl_files if one != fingerprint)
-        self.old_acl_files = [*others, fingerprint][-OLD_ACL_FILES_MAX:]
+    local: dict[str, Local] = field(default_factory=dict)  # by subject
 
     def encode(self, entries: str) -> str:
         """Return the record as JSON, with `entries`, which is JSON already, as its entries."""
         fields = {name: getattr(self, name) for name in self.__slots__ if name != "entries"}
+        fields |= {"at_start": self.current, "as_of": 0}  # earlier releases require these
         return f'{json.dumps({"format": FORMAT, **fields})[:-1]}, "entries": {entries}}}\n'
 
     @classmethod
-    def decode(cls, data: bytes) -> Record:
+    def decode(cls, data: bytes, *, is_regenerated: bool = False) -> Record:
         """Parse the JSON that `encode` wrote. Raises ValueError."""
         try:
             fields = json.loads(data)
@@ -70,19 +67,22 @@ class Record:
                 "at_start": dict(at_start),
                 "current": dict(current),
                 "writing": dict() | None as writing,
-                "as_of": int(as_of),
             } if all(map(_is_view, (at_start, current, writing or {}))):
-                names = list(map(str, monitors))
-                record = cls(names, parse_entries(entries), at_start, current, writing, as_of)
-                match fields:  # 0.4.0 lacks these
-                    case {"edited_at": int(edited_at), "checksum": str(checksum)}:
-                        record.edited_at, record.checksum = edited_at, checksum
-                if isinstance(stamp := fields.get("acl_as_of"), int):
-                    record.acl_as_of = stamp
-                if isinstance(old := fields.get("old_acl_files"), list):
-                    record.old_acl_files = list(map(str, old))
-                return record
+                # Earlier releases rewrote regenerated files too, and 0.4.0, which has no checksum,
+                # did so at each failover. The original file is no edit then.
+                if "local" not in fields and (is_regenerated or "checksum" not in fields):
+                    writing = writing or at_start
+                names, local = list(map(str, monitors)), _parse_local(fields.get("local", {}))
+                return cls(names, parse_entries(entries), current, writing, local)
         raise ValueError("unexpected contents")
+
+
+def _parse_local(data: object) -> dict[str, Local]:
+    if not isinstance(data, dict) or not all(
+        isinstance(one, list) and [*map(type, one)] == [str, str, int] for one in data.values()
+    ):
+        raise ValueError("invalid local values")
+    return {subject: Local(*one) for subject, one in data.items()}
 
 
 def _is_view(view: dict[str, object]) -> bool:

@@ -27,7 +27,6 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, scopes
 from router.config.endpoints import endpoints_of
-from router.config.rewriter import MARK, checksum_in
 from router.control.group.membership import position
 from router.control.group.membership.decision import Address
 from router.control.group.membership.queries import Queries
@@ -129,10 +128,7 @@ class Sharing:
         self._had_record = stored is not None
         # Replaced by the roster's, once that exists.
         self.identity: Callable[[], Identity] = partial(Identity, self._stored_group())
-        text = _config_text(config)
-        self.state = SharedState(
-            config, acl, stored, time.time, is_rewritten=MARK in text, checksum=checksum_in(text)
-        )
+        self.state = SharedState(config, acl, stored, time.time)
         self._is_informed = False  # this member has fetched the changes made while it was down
         self._joined_in = 0  # the first exchange round after this member got a role, or 0
         self._changes = 0  # the number of changes in flight
@@ -176,6 +172,8 @@ class Sharing:
                     f"them in that file and in {MEMBER_FILE} too. Otherwise, delete both files"
                 )
             self._apply_at_start()
+        if state.local:
+            logger.warning("The edited files apply to this member alone: %s", labels(state.local))
         apply_diagnosis(config.values)
         await self._store()
 
@@ -228,15 +226,14 @@ class Sharing:
 
         Call this after each load of the dataset.
         """
-        state, replication, next_round = self.state, self._replication, 0.0
+        replication, next_round = self._replication, 0.0
         if not self._config["sentinel-servers"]:
             self._tasks.spawn(self._discover())
         try:
             while True:
                 if self._has_role and not self._joined_in:
                     self._joined_in, next_round = self.peers.round + 1, 0.0
-                if self._has_role and self._is_informed and state.has_edits:
-                    state.commit_edits()
+                if self._share_agreed():
                     next_round = 0.0
                 if listed := self._config["sentinel-servers"]:  # a member may have been replaced
                     self.peers.set_addresses(endpoints_of(listed))
@@ -263,6 +260,14 @@ class Sharing:
             self.peers.cancel()
             for task in self._tasks:
                 task.cancel()
+
+    def _share_agreed(self) -> bool:
+        """Give the group the local values that all members have. Return whether there were any."""
+        state, members = self.state, self._members
+        if not (state.local and members and self._is_informed) or self._changes:
+            return False
+        views = [one.view[1] for one in members if one.view and one.view[0] == state.ledger.digest]
+        return len(views) == len(members) and state.share_agreed(views)
 
     async def _discover(self) -> None:
         while True:
@@ -326,6 +331,8 @@ class Sharing:
             yield f"this member cannot store the shared configuration: {self._store_error}"
         if rejected := self._applier.rejected:
             yield f"this member cannot apply {labels(SETTING + name for name in rejected)}"
+        if state.local and self._members:
+            yield f"this member's edited file differs in {labels(state.local)}"
         if not state.accepts(state.login):
             yield "the ACL users reject this member's masteruser and masterauth"
         if self._config["min-sync-replicas"] and not self._wants_quorum:
@@ -520,7 +527,6 @@ class Sharing:
             if not is_override and (refusal := self._refusal(round, is_strict)):
                 raise CommandError(refusal)
             is_cut_off = not self._is_current(round) if is_strict else not self._answers(round)
-            state.commit_edits()
             login, was_valid, stamp = state.login, state.accepts(state.login), state.ledger.highest
             revocations = state.revocations
             self._changes += 1
@@ -717,7 +723,8 @@ class Sharing:
 
     def _read(self) -> record.Record | None:
         try:
-            stored = record.Record.decode(self._path.read_bytes())
+            data = self._path.read_bytes()
+            stored = record.Record.decode(data, is_regenerated=self._config.is_regenerated)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
@@ -733,7 +740,7 @@ class Sharing:
 
     async def _store(self) -> None:
         state, path, files = self.state, self._path, self.state.record
-        views = files.at_start, files.current, files.writing, files.as_of, files.checksum
+        views = files.current, files.writing, dict(files.local)
         version = path, (state.ledger.digest, views)
         if version == self._stored:
             return
@@ -746,13 +753,6 @@ class Sharing:
             self._stored, self._store_error = None, str(error.strerror)
         else:
             self._stored, self._store_error = version, ""
-
-
-def _config_text(config: Config) -> str:
-    try:
-        return text_of(Path(config.file).read_bytes()) if config.file else ""
-    except OSError:
-        return ""
 
 
 async def _resolve_blocking(deadline: float, host: str) -> str:

@@ -11,7 +11,7 @@ I/O.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from router.control.group.shared_config.ledger import EXISTS, EXPENDABLE, REMOVED, USER, Ledger
@@ -20,6 +20,8 @@ ENABLED: Final = "enabled"
 RULES: Final = "rules"
 NOPASS: Final = "nopass"
 YES: Final = "yes"
+TOUCHED: Final = "touched"
+"""A tombstone that dates a command which changed nothing, but still ends members' local values."""
 
 Facets = dict[str, str]
 
@@ -60,6 +62,14 @@ def definition_of(facets: Facets) -> list[str] | None:
 
 def live(facets: Facets) -> Facets:
     return {facet: value for facet, value in facets.items() if not value.startswith(REMOVED)}
+
+
+def effective(facets: Facets) -> Facets:
+    """Return the facets that a server has after applying `facets`: none for a deleted user."""
+    facets = live(facets)
+    if any(facet.startswith("#") for facet in facets):
+        facets.pop(NOPASS, None)
+    return facets if EXISTS in facets else {}
 
 
 def key_of(name: str, facet: str) -> str:
@@ -106,6 +116,7 @@ def has_restricted(ledger: Ledger, stamp: int) -> bool:
         for facets in changes.values()
         if facets.get(EXISTS) != YES
         for facet, value in facets.items()
+        if facet != TOUCHED
     )
 
 
@@ -118,7 +129,7 @@ def record_change(
     ledger. An empty `after` deletes the user. `is_in_file` means that a config or ACL file defines
     the user.
     """
-    old = live(known) if known else before
+    old, stamp = live(known) if known else before, ledger.highest
     for facet, value in old.items():
         ledger.suggest(key_of(name, facet), value)
     for facet in sorted(old.keys() | after.keys()):
@@ -127,37 +138,16 @@ def record_change(
     if not after and (old or not known):
         # A restart could bring back a user that a file defines, so that deletion is kept forever.
         ledger.put(key_of(name, EXISTS), REMOVED if is_in_file else EXPENDABLE)
+    if ledger.highest == stamp:
+        ledger.put(key_of(name, TOUCHED), REMOVED)
 
 
-def record_edit(
-    ledger: Ledger,
-    name: str,
-    known: Facets,  # the user's properties in the ledger
-    before: Facets,  # its properties in the config or ACL file, before the edit
-    after: Mapping[str, str],  # and after the edit
-    edited: Collection[str],  # the names of the properties that changed
-) -> bool:
-    """Record a file edit of the ACL user `name` in `ledger`, the sentinel group's shared map.
+def with_edit(present: Facets, before: Facets, after: Facets) -> Facets:
+    """Return the user `present` after its line in a file has changed from `before` to `after`.
 
-    Return False if the edited passwords were ignored, because they would restore a revoked password
-    or make the user passwordless.
+    Only the edited facets change, so new permissions do not bring back a revoked password.
     """
-    if not after:
-        if EXISTS in edited:
-            record_change(ledger, name, known, before, {}, is_in_file=True)
-        return True
-    if EXISTS in edited and known.get(EXISTS, YES) != YES:  # the deletion may have missed some
-        for facet in sorted(live(known).keys() - after.keys()):
-            ledger.put(key_of(name, facet), REMOVED)
-    old = live(known) if known else before
-    added = [facet for facet in edited if is_credential(facet) and facet in after]
-    would_open = NOPASS in added and any(facet.startswith("#") for facet in old)
-    is_allowed = not (would_open or has_revoked(known, added))
-    for facet, value in (old if known or before else after).items():
-        ledger.suggest(key_of(name, facet), value)
-    for facet in sorted(edited):
-        if old.get(facet) == after.get(facet) or (is_credential(facet) and not is_allowed):
-            continue
-        write = ledger.suggest if facet in added else ledger.put
-        write(key_of(name, facet), after.get(facet, REMOVED))
-    return is_allowed
+    if not (before and after):
+        return after
+    edited = {facet for facet, _ in before.items() ^ after.items()}
+    return effective(present | {facet: after.get(facet, REMOVED) for facet in edited})

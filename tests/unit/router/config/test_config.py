@@ -643,3 +643,13 @@ def test_min_sync_replicas_is_refused_in_cluster_mode():
     assert config.prepare([(b"min-sync-replicas", b"0")]) == {"min-sync-replicas": 0}
     with pytest.raises(SetError, match="not allowed in cluster mode"):
         config.prepare([(b"min-sync-replicas", b"1")])
+
+
+def test_a_rewrite_keeps_a_relative_dir_option_working(tmp_path, monkeypatch) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "own.conf").touch()
+    for _ in range(2):
+        monkeypatch.chdir(tmp_path)
+        config = read_command_line(["own.conf", "--dir", "data"])
+        assert config["dir"] == str(tmp_path / "data")
+        config.rewrite()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -13,14 +12,13 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from protocol.errors import CommandError
-from router.config.rewriter import checksum_in
 from router.control.admin import Call
 from router.control.commands import acl as commands
 from router.control.group.membership.queries import QueryError
-from router.control.group.shared_config import claims, sharing
+from router.control.group.shared_config import claims, local_values, sharing
 from router.control.group.shared_config.record import Record
 from tests.unit.router.control import test_shared_state, test_sharing
-from tests.unit.router.control.test_shared_state import FILE, meet
+from tests.unit.router.control.test_shared_state import FILE, meet, roll, settle
 from tests.unit.router.control.test_sharing import CALLER, STRICT, group
 
 COMMANDS = ["flushall", "flushdb", "keys", "sort", "swapdb", "lcs", "move", "copy", "dump"]
@@ -34,20 +32,6 @@ def directory(tmp_path, monkeypatch):
 
 
 class Member(test_shared_state.Member):
-    def restart(self, text=None, **options):
-        text = self.file.read_text() if text is None else text
-        state = partial(test_shared_state.SharedState, checksum=checksum_in(text))
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(test_shared_state, "SharedState", state)
-            super().restart(text, **options)
-
-    def rewrite(self, *, is_older=False):
-        self.state.begin_writing()
-        checksum = "" if is_older else self.state.sign_rewrite()
-        self.config.rewrite(False, [line.decode() for line in self.acl.lines()], checksum)
-        self.acl.mark_saved()
-        self.state.note_files()
-
     def restore(self, volume, **options):
         self.state.encode = lambda: volume
         self.restart(**options)
@@ -73,41 +57,40 @@ def check_revoked(*members):
         assert not (one.accepts("guest", ""))
 
 
-@pytest.mark.parametrize("joins_first", [False, True])
-@pytest.mark.parametrize("source", ["rewrite", "older rewrite", "edit"])
-def test_an_old_volume_rolls_nothing_back(source, joins_first):
+@pytest.mark.parametrize("source", ["rewrite", "edit"])
+def test_an_old_volume_rolls_nothing_back(source):
     a, b = Member("a"), Member("b")
     volume = b.state.encode()
     if source == "edit":
-        b.restart(FILE.replace("+get", "+@all >temporary") + "maxmemory 1mb\nuser guest on nopass")
+        text = FILE.replace("+get", "+@all >temporary") + "maxmemory 1mb\nuser guest on nopass"
+        roll([a, b], text)
     else:
         grant(b)
-        b.rewrite(is_older=source != "rewrite")
+        b.rewrite()
     meet(a, b)
     revoke(a)
-    b.restore(volume, joins=joins_first)
+    b.restore(volume)
     meet(a, b)
-    b.restart(joins=False)  # its volume is now up to date, but has not seen the file
+    b.restart()
     check_revoked(b)
-    b.state.commit_edits()
-    meet(a, b)
+    settle(a, b)
     check_revoked(a, b)
     b.restart(b.file.read_text() + "\nmaxmemory 5000000\n")
     meet(a, b)
-    assert a.config["maxmemory"] == 5000000
+    assert (a.config["maxmemory"], b.config["maxmemory"]) == (0, 5000000)
 
 
-def test_an_old_rewritten_file_rolls_nothing_back():
+def test_an_old_rewritten_file_rolls_back_only_its_member():
     a, b = Member("a"), Member("b")
     grant(b)
     b.rewrite()
     old = b.file.read_text()
     revoke(b)
     b.rewrite()
-    assert b.file.read_text().count("# Checksum") == 1
     b.restart(old)
-    meet(a, b)
-    check_revoked(a, b)
+    settle(a, b)
+    check_revoked(a)
+    assert set(b.state.local) == {"set maxmemory", "user app", "user guest"}
 
 
 def test_an_edit_of_a_rewritten_file_counts_and_so_does_reverting_it():
@@ -115,9 +98,8 @@ def test_an_edit_of_a_rewritten_file_counts_and_so_does_reverting_it():
     b.rewrite()
     text = b.file.read_text()
     for hz in 50, 20:
-        b.restart(text.replace("hz 20", f"hz {hz}"))
-        meet(a, b)
-        assert a.config["hz"] == hz
+        roll([a, b], text.replace("hz 20", f"hz {hz}"))
+        assert a.state.ledger.entries["set hz"].value == str(a.config["hz"]) == str(hz)
 
 
 def test_an_edit_loses_only_to_the_changes_that_its_member_has_missed(caplog):
@@ -125,12 +107,11 @@ def test_an_edit_loses_only_to_the_changes_that_its_member_has_missed(caplog):
     a.set("timeout", "1")
     meet(a, b)
     a.set("hz", "30")
-    b.restart(FILE + "hz 40\ntimeout 2\n", joins=False)
+    b.restart(FILE + "hz 40\ntimeout 2\n")
     meet(a, b)
-    b.state.commit_edits()
-    meet(a, b)
-    assert [(one.config["hz"], one.config["timeout"]) for one in (a, b)] == [(30, 2)] * 2
-    assert "Ignoring the config files' values of hz:" in caplog.text
+    settle(a, b)
+    assert [(one.config["hz"], one.config["timeout"]) for one in (a, b)] == [(30, 1), (30, 2)]
+    assert "replace the files' for hz" in caplog.text
 
 
 @pytest.fixture
@@ -153,69 +134,13 @@ def pair(monkeypatch):
 
 def load(member, text):
     Path(member.config["aclfile"]).write_text(text)
-    call, changes = Call(CALLER, [], MagicMock()), MagicMock(publish_users=AsyncMock())
+    call, changes = Call(CALLER, [], MagicMock()), MagicMock(send_users=AsyncMock())
     asyncio.run(commands.acl_load(call, member.config, member.acl, changes, member))
-    member.state.record_users(member.acl.users)
 
 
 def restart(member, text):
     Path(member.config["aclfile"]).write_text(text)
     member.restart()
-
-
-@pytest.mark.parametrize("restarts", [0, 1])
-@pytest.mark.parametrize("edit", ["", "user extra on >e"])
-def test_a_redeployed_acl_file_rolls_nothing_back(pair, edit, restarts):
-    a, b = pair
-    for _ in range(restarts):
-        a.restart()
-    restart(a, APP + edit)
-    meet(a, b)
-    assert not b.acl.permits(b"app", [b"FLUSHALL"])
-    assert (b.accepts("new", "n"), b.accepts("extra", "e")) == (True, bool(edit))
-
-
-@pytest.mark.parametrize("order", [[0], [1], [0, 2], [1, 0, 1]])
-def test_a_restored_acl_save_rolls_nothing_back(pair, order):
-    a, b = pair
-    copies = []
-    for command in "flushdb", "keys", "debug":
-        a.state.begin_writing()
-        asyncio.run(a.acl.save_file())
-        a.state.note_files()
-        copies.append(Path("a.acl").read_text())
-        a.set_user("app", f"-{command}")
-    expected = a.acl.users[b"app"].definition()
-    for index in order:
-        restart(a, copies[index])
-        meet(a, b)
-        assert [one.acl.users[b"app"].definition() for one in pair] == 2 * [expected]
-
-
-@pytest.mark.parametrize("text", [APP + "user new on >n", APP.replace("@all", "@all -flushall")])
-def test_acl_load_refuses_a_file_that_has_missed_a_change(pair, text):
-    for one in pair:
-        with pytest.raises(CommandError, match="lacks a change"):
-            load(one, text)
-
-
-@pytest.mark.parametrize("apply", [load, restart])
-def test_a_saved_acl_file_can_be_edited_back(pair, apply):
-    a, b = pair
-    a.set_user("new", ">unsaved")
-    apply(a, Path("a.acl").read_text().replace(" -flushall", "").partition("user new")[0])
-    meet(a, b)
-    assert b.acl.permits(b"app", [b"FLUSHALL"])
-    assert b"new" not in b.acl.users
-
-
-@pytest.mark.parametrize("apply", [load, restart])
-def test_a_loaded_edit_can_be_reverted(pair, apply):
-    a, b = pair
-    load(b, APP.replace("@all", "get") + "user new on >n")
-    apply(b, APP)
-    meet(a, b)
-    assert b"new" not in a.acl.users
 
 
 def save(member):
@@ -224,56 +149,72 @@ def save(member):
     member.state.note_files()
 
 
-@pytest.mark.parametrize("rewrites", [False, True])
-@pytest.mark.parametrize("second", [load, restart])
-@pytest.mark.parametrize("first", [load, restart])
-def test_an_acl_file_that_is_deployed_to_all_members_applies_once(pair, first, second, rewrites):
+@pytest.mark.parametrize("edit", ["", "user extra on >e"])
+def test_a_redeployed_acl_file_changes_no_other_member(pair, edit):
     a, b = pair
-    text = "user app on >p ~* +get +flushall\nuser new on >n\nuser guest on >g"
-    first(a, text)
-    a.set_user("app", "-flushall")
-    a.set_user("guest", "off")
-    meet(a, b)
-    if rewrites:
-        b.state.begin_writing()
-        b.config.rewrite(False, [], b.state.sign_rewrite())
-        b.state.note_files()
-    if second is load:
-        with pytest.raises(CommandError, match="lacks a change"):
-            load(b, text)
-    restart(b, text)
-    meet(a, b)
+    expected = b.acl.lines()
+    restart(a, APP + edit)
+    settle(a, b)
+    assert (a.accepts("new", "n"), a.accepts("extra", "e")) == (False, bool(edit))
+    assert b.acl.lines() == expected
+
+
+def test_a_saved_user_that_is_deleted_from_every_file_is_gone(pair):
     for one in pair:
-        assert not one.acl.permits(b"app", [b"FLUSHALL"])
-        assert not one.accepts("guest", "g")
+        save(one)
+    earlier = Path("a.acl").read_text()
+    pair[0].set_user("guest", "on >g")
+    settle(*pair)
+    for one in pair:
+        save(one)
+    for one in pair:
+        assert one.accepts("guest", "g")
+        restart(one, earlier)
+        settle(*pair)
+    assert [(one.accepts("guest", "g"), one.state.local) for one in pair] == 2 * [(False, {})]
 
 
-def test_acl_save_does_not_repeat_an_edit_of_the_config_file(pair):
-    a, b = pair
-    a.restart("aclfile a.acl\nhz 20")
-    a.set("hz", "30")
-    meet(a, b)
-    save(b)
-    b.restart("aclfile b.acl\nhz 20")
-    meet(a, b)
-    assert a.config["hz"] == b.config["hz"] == 30
+@pytest.mark.parametrize("sender", [0, 1])
+@pytest.mark.parametrize("local", ["", APP.replace(">p", ">p >q") + "user rescue on >r"])
+def test_acl_load_means_exactly_its_file_on_every_member(pair, sender, local):
+    Path("c.acl").write_text(APP)
+    expected = Member("c", "aclfile c.acl").acl.lines()
+    Path("c.acl").write_text(APP + "user from-the-start on >s")
+    members = *pair, Member("c", "aclfile c.acl")
+    pair[0].set_user("app", "<p >next")
+    settle(*pair)
+    restart(pair[1], local)
+    load(members[sender], APP)
+    for one in members:
+        settle(*members)
+        assert one.acl.lines() == expected
+        one.restart()
+        assert (one.acl.lines(), one.state.local) == (expected, {})
+    restart(pair[1], APP + "user admin on >a")  # a lost password can still be recovered
+    settle(*members)
+    assert [one.accepts("admin", "a") for one in members] == [False, True, False]
 
 
-def test_acl_load_refuses_an_earlier_acl_save(pair):
-    a, _ = pair
-    old = Path("a.acl").read_text()
-    a.set_user("app", "-keys")
-    save(a)
-    with pytest.raises(CommandError, match="lacks a change"):
-        load(a, old)
+def test_a_rewrite_that_an_included_file_overrides_undoes_nothing():
+    Path("more.conf").write_text("maxmemory 4mb")
+    a = Member("a", FILE + "include more.conf\n")
+    a.set("maxmemory", "0")
+    a.rewrite()
+    a.restart()
+    assert a.config["maxmemory"] == 0
 
 
-def test_the_record_of_an_older_release_opens():
+@pytest.mark.parametrize("later_fields", [{}, {"checksum": "0"}], ids=["0.4.0", "0.5.0"])
+def test_a_file_that_is_regenerated_for_an_upgrade_undoes_nothing(later_fields):
     a = Member("a")
+    original = a.state.record.current
     a.set("hz", "30")
-    fields = json.loads(a.state.encode())
-    del fields["edited_at"], fields["checksum"], fields["old_acl_files"], fields["acl_as_of"]
-    assert Record.decode(json.dumps(fields).encode()).entries == a.state.ledger.entries
+    a.rewrite()
+    fields = json.loads(a.state.encode()) | {"at_start": original} | later_fields
+    del fields["local"]
+    stored = Record.decode(json.dumps(fields).encode(), is_regenerated=True)
+    assert stored.entries == a.state.ledger.entries
+    assert not local_values.after_reading(original, stored, a.state.ledger)
 
 
 def delay(member, rng, unreachable=()):

@@ -15,11 +15,11 @@ from router.acl.rules import hashed
 from router.acl.users import Acl
 from router.command_line import read_command_line
 from router.config import DIRECTIVES, Mark, scopes
-from router.config.rewriter import MARK
 from router.control.group.shared_config import ledger
 from router.control.group.shared_config.ledger import Entry, Ledger, parse_entries
+from router.control.group.shared_config.local_values import DEFAULTS
 from router.control.group.shared_config.record import Record
-from router.control.group.shared_config.state import DEFAULTS, SharedState
+from router.control.group.shared_config.state import SharedState
 from router.table import full_table
 
 TABLE = full_table()
@@ -38,7 +38,7 @@ class Member:
         self.file, self.skew, self.state = Path(f"{name}.conf"), skew, None
         self.restart(text)
 
-    def restart(self, text=None, *, wipe=False, joins=True):
+    def restart(self, text=None, *, wipe=False):
         stored = Record.decode(self.state.encode()) if self.state and not wipe else None
         if text is not None:
             self.file.write_text(text)
@@ -49,10 +49,7 @@ class Member:
             self.acl,
             stored,
             lambda: next(self.ticks) + self.skew,
-            is_rewritten=MARK in self.file.read_text(),
         )
-        if joins:
-            self.state.commit_edits()
         self.apply()
 
     def apply(self):
@@ -62,7 +59,8 @@ class Member:
         self.state.note_applied(due)
 
     def set_user(self, name, rules):
-        self.acl.set_user(name.encode(), rules.encode().split())
+        shared = self.state.shared_rules(name.encode())
+        self.acl.set_user(name.encode(), [*shared, *rules.encode().split()])
         self.state.record_users([name.encode()])
 
     def delete(self, name):
@@ -94,6 +92,20 @@ def meet(*members):
         for member, news in (b, entries), (a, wanted):
             member.state.merge(news)
             member.apply()
+
+
+def settle(*members):
+    """Exchange ledgers and views, as the whole group does periodically."""
+    for one in members:
+        meet(*members)
+        one.state.share_agreed([other.state.view() for other in members if other is not one])
+    meet(*members)
+
+
+def roll(members, text):
+    for one in members:
+        one.restart(text)
+        settle(*members)
 
 
 def test_every_directive_is_shared_or_local():
@@ -154,8 +166,7 @@ def test_files_that_disagree_stay_in_effect_until_the_first_change():
 
 
 @pytest.mark.parametrize("rewrites", ["no", "yes", "crashes"])
-@pytest.mark.parametrize("regenerated", [None, FILE])
-def test_a_file_that_is_out_of_date_changes_nothing(rewrites, regenerated):
+def test_an_unchanged_file_changes_nothing(rewrites):
     a, b = Member("a"), Member("b")
     a.set_user("app", "<a1 >a2")
     a.set_user("new", "on >n")
@@ -165,7 +176,7 @@ def test_a_file_that_is_out_of_date_changes_nothing(rewrites, regenerated):
     meet(a, b)
     b.set_user("app", "<a2 >a3")
     b.set("hz", "40")
-    a.restart(regenerated)
+    a.restart()
     assert (a.config["hz"], a.accepts("app", "a1")) == (30, False)
     meet(a, b)
     assert [x for x in ("a1", "a2", "a3") if a.accepts("app", x)] == ["a3"]
@@ -173,45 +184,59 @@ def test_a_file_that_is_out_of_date_changes_nothing(rewrites, regenerated):
     assert a.state.stale_users == ["app"]
 
 
-def test_an_edit_changes_only_what_was_edited_and_spreads_once_the_member_has_joined():
-    a, b = Member("a"), Member("b")
+def test_an_edit_changes_only_what_was_edited_and_is_shared_once_every_member_has_it():
+    members = a, b, c = [Member(name) for name in "abc"]
     a.set_user("app", "<a1 >a2")
     a.set("hz", "30")
     a.set("timeout", "7")
-    meet(a, b)
+    settle(*members)
     edited = FILE.replace("+get", "+get +set").replace("20", "50") + "user new on >n\n"
-    a.restart(edited, joins=False)
-    meet(a, b)
-    assert (a.config["hz"], b.config["hz"]) == (50, 30)
-    a.restart(FILE)  # a rollback
-    assert a.config["hz"] == 30
-    a.restart(edited)
-    meet(a, b)
+    before = c.state.view(), c.state.ledger.digest
+    for one in a, a, b:
+        one.restart(edited)
+        settle(*members)
+        assert (one.config["hz"], one.accepts("new", "n")) == (50, True)
+        assert (c.state.view(), c.state.ledger.digest) == before
+    c.restart(edited)
+    settle(*members)
+    assert not any(one.state.local for one in members)
+    b.restart(FILE, wipe=True)
+    settle(*members)
     assert (b.config["hz"], b.config["timeout"], b.accepts("new", "n")) == (50, 7, True)
     assert b.acl.permits(b"app", [b"SET", b"k", b"v"])
     assert (b.accepts("app", "a1"), b.accepts("app", "a2")) == (False, True)
-    a.restart(edited.replace("user new on >n\n", "").replace("hz 50", ""))
-    meet(a, b)
-    assert (b.config["hz"], b"new" in b.acl.users) == (10, False)
-
-
-def test_an_edit_that_is_made_to_every_file_counts_once():
-    a, b = Member("a"), Member("b")
-    edited = FILE.replace("+get", "+@all").replace("20", "50") + "user new on >n\n"
-    a.restart(edited)
-    a.set_user("app", "-flushall")
-    a.delete("new")
-    a.set("hz", "20")
-    meet(a, b)
     b.restart(edited)
-    meet(a, b)
-    for one in a, b:
-        assert not one.acl.permits(b"app", [b"FLUSHALL"])
-        assert (one.config["hz"], b"new" in one.acl.users) == (20, False)
-    b.rewrite()
-    b.restart(b.file.read_text().replace("hz 20", "hz 50"))
-    meet(a, b)
-    assert a.config["hz"] == 50
+    roll(members, edited.replace("user new on >n\n", "").replace("hz 50", ""))
+    assert [(x.config["hz"], b"new" in x.acl.users, x.state.local) for x in members] == 3 * [
+        (10, False, {})
+    ]
+
+
+@pytest.mark.parametrize("rewrites", [False, True])
+@pytest.mark.parametrize("sender", [0, 1])
+def test_a_command_ends_a_local_value_without_spreading_it(sender, rewrites):
+    members = a, b = Member("a"), Member("b")
+    expected = b.state.view()
+    a.restart(FILE.replace("+get", "+@all >extra").replace("20", "50") + "user new on >n\n")
+    if rewrites:
+        a.rewrite()
+    settle(a, b)
+    assert (a.accepts("app", "extra"), b.state.view()) == (True, expected)
+    members[sender].set_user("app", "on")  # none of these changes the group's value
+    members[sender].delete("new")
+    members[sender].set("hz", "20")
+    for _ in range(2):
+        settle(a, b)
+        assert a.state.view() == b.state.view() == expected
+        a.restart()
+
+
+def test_reverting_an_edit_leaves_no_difference():
+    a = Member("a")
+    a.restart(FILE.replace("a1", "typo") + "maxmemory 4mb")
+    assert set(a.state.local) == {"user app", "set maxmemory"}
+    a.restart(FILE)
+    assert not a.state.local
 
 
 @pytest.mark.parametrize("then", ["nothing", "rewrite", "set masterauth"])
@@ -226,7 +251,7 @@ def test_an_edit_that_revokes_masterauth_stays_local(then):
     meet(a, b)
     assert (a.accepts("default", "new"), b.config["hz"]) == (True, 30)
     assert b.accepts("default", b.config["masterauth"])
-    assert b.accepts("default", "new") == (then == "set masterauth")
+    assert not b.accepts("default", "new")
 
 
 def test_a_user_that_an_edit_recreates_has_only_the_passwords_in_the_file():
@@ -264,15 +289,19 @@ def test_a_rewritten_file_can_be_edited_back():
 
 
 @pytest.mark.parametrize("rollback", [FILE, "hz 20"])
-def test_an_edit_cannot_restore_a_revoked_password_or_open_the_group(rollback):
-    a, b = Member("a"), Member("b")
-    a.restart(FILE.replace("old", "new"))
+def test_a_revoked_password_returns_to_the_group_only_with_every_members_file(rollback):
+    members = a, b = Member("a"), Member("b")
+    roll(members, FILE.replace("old", "new"))
     a.restart(rollback)
-    meet(a, b)
-    for one in a, b:
-        assert (one.accepts("default", "old"), one.accepts("default", "new")) == (False, True)
-        assert (one.config["requirepass"], one.config["masterauth"]) == ("new", "new")
-    assert ("", "old") in a.state.logins()
+    settle(a, b)
+    assert a.accepts("default", "old")
+    assert (b.accepts("default", "old"), b.accepts("default", "new")) == (False, True)
+    assert (b.config["requirepass"], b.config["masterauth"]) == ("new", "new")
+    assert ("", "new") in a.state.logins()
+    roll(members, rollback)
+    for one in members:
+        assert (one.accepts("default", "old"), one.state.local) == (True, {})
+        assert one.state.accepts(one.state.login)
 
 
 def test_a_login_that_the_users_reject_stays_local():
@@ -320,7 +349,7 @@ def test_members_converge_and_no_revoked_password_returns(seed):
                 one.set("hz", str(step + 1))
             case 4:
                 one.rewrite(crashes=rng.random() < 0.5)
-                one.restart(rng.choice([None, FILE]))
+                one.restart()
             case 5:
                 meet(one, other)
                 one.restart(FILE, wipe=True)

@@ -18,6 +18,7 @@ from protocol.errors import CommandError
 from replication.election.identity import Identity
 from router.acl.users import Acl
 from router.command_line import read_command_line
+from router.config.rewriter import REGENERATED
 from router.control import configurator
 from router.control.admin import Call
 from router.control.commands.config import config_rewrite
@@ -364,11 +365,11 @@ def test_after_a_rename_only_a_grant_by_name_allows_share(renamed):
     assert json.loads(reply.bulk.call_args[0][0])["is_stored"]
 
 
-@pytest.mark.parametrize("name", [b"sentinel-0123abcd-cmd", b"", b"admin"])
+@pytest.mark.parametrize("name", [b"sentinel-0123abcd-cmd", b"", b"admin", b"chart"])
 def test_a_sentinels_rewrite_stores_the_role_and_keeps_an_operators_edits(monkeypatch, name):
     disk = SimpleNamespace(run=AsyncMock(side_effect=lambda job, *args: job(*args)))
     monkeypatch.setattr(configurator, "CONFIG_DISK", disk)
-    one = Member({}, 1, FILE + "maxmemory 100mb\n")
+    one = Member({}, 1, FILE + "maxmemory 100mb\n" + REGENERATED * (name == b"chart"))
     Path(SHARED_FILE).write_text(one.state.encode())
     edited = FILE + "maxmemory 200mb\nuser rescue on >rescue\ndatabases 32\n"
     Path("member.conf").write_text(edited + "of-the-next-release yes\n")
@@ -380,12 +381,11 @@ def test_a_sentinels_rewrite_stores_the_role_and_keeps_an_operators_edits(monkey
     text = Path("member.conf").read_text()
     assert "\nreplicaof 127.0.0.1 2\n" in text
     assert one.config.loaded["replicaof"] == "127.0.0.1 2"
-    if name.startswith(b"sentinel-"):
+    if name.startswith((b"sentinel-", b"chart")):
         assert text.startswith(edited + "of-the-next-release yes\n")
         restarted = Member({}, 1, text.replace("of-the-next-release yes", "")).state
-        restarted.commit_edits()
-        assert restarted.ledger.entries["set maxmemory"].value == str(200 << 20)
-        assert "user rescue exists" in restarted.ledger.entries
+        assert restarted.local["set maxmemory"].value == str(200 << 20)
+        assert "user rescue" in restarted.local
     else:
         assert "maxmemory 100mb" in text
 
