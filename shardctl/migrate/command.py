@@ -282,8 +282,8 @@ class Migration:
         if earlier is not None and earlier.is_from(run_ids):
             record.unfenced = earlier.unfenced
             self._resumes = earlier.mode == record.mode and earlier.has_copy_on(target)
-            if self._resumes:
-                record.links = earlier.links
+            record.links = earlier.links if self._resumes else []
+            if self._resumes and {*earlier.nodes.values()} <= {"", *run_ids.values()}:
                 record.cursors, record.copied = earlier.cursors, earlier.copied
 
     def run(self, topology: Topology, verify_keys: int, copy_config: bool | None) -> None:

@@ -61,7 +61,7 @@ class Record:
         """Return whether the target's data is this migration's unfinished copy."""
         link = target.replication().link
         if self.mode == "scan":
-            return self.phase == "copying" and link is None
+            return self.phase == "copying" and link is None and bool(target.key_counts())
         return (
             self.phase in ("copying", "cutover")
             and link is not None
