@@ -386,12 +386,11 @@ def _index_differs(client: Client, create: list[str]) -> bool:
     from protocol.client.reply_reader import ReplyReader
     from protocol.reply import Reply
     from shards.modules.search.index.info import (
-        INDEX_FLAGS,
         describe_definition,
         describe_field,
         write,
     )
-    from shards.modules.search.schema.parser import parse_create
+    from shards.modules.search.schema.parser import INDEX_FLAGS, parse_create
 
     definition = parse_create([*map(bytes_of, create)])
     fields = [describe_field(one, 2) for one in definition.fields]

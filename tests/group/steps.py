@@ -16,10 +16,15 @@ import shutil
 import signal
 import time
 
+from shardctl.undo import receipts
 from tests.group.machines import PRIMARY_PORT, SENTINEL_PORT, SETTLE_SECONDS, connect
 from tests.support.patience import until
 
 ROUTINE, FAILURES = {}, {}
+DELETE_EVERYWHERE = """
+for db = 0, 15 do redis.call('SELECT', db) redis.call('DEL', KEYS[1]) end
+return redis.status_reply('OK')
+"""
 SLOW_SCRIPT = """
 if ARGV[2] == 'write' then redis.call('INCR', KEYS[1]) end
 for _ = 1, ARGV[1] do for _ = 1, 1e6 do end end
@@ -213,6 +218,7 @@ def undo_flush(run):
         run.group.shardctl(
             "undo", run.group.backup, "--before-flush", on=run.any(), port=PRIMARY_PORT
         )
+        insist(run.primary, "EVAL", DELETE_EVERYWHERE, 1, receipts.KEY)
 
 
 @routine
