@@ -131,8 +131,8 @@ class Config:
         def apply(words: list[str]) -> None:
             if words[0] == "dir" and len(words) == 2:
                 trial.values["dir"] = os.path.realpath(locate(words[1]))
-                if not os.path.isdir(trial["dir"]):
-                    raise ValueRefused("No such file or directory")
+                if not os.access(trial["dir"], os.X_OK):
+                    raise ValueRefused("The directory is missing or not accessible")
             else:
                 trial._load_words(words)
 
