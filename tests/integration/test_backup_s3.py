@@ -67,7 +67,7 @@ def test_backups_and_exports_go_to_s3_and_come_back(s3, own_server, tmp_path, mo
         run("undo", f"{s3}/main", "--before-flush", "--yes", "-p", address)
         store = open_store(f"{s3}/main")
         until(lambda: list(store.names("packs/")) and list(store.names("index-")))
-    assert "loaded 2 keys" in run("backup", "--verify", f"{s3}/main")
+    assert "loaded 3 keys" in run("backup", "--verify", f"{s3}/main")  # with undo's receipt
     (file := tmp_path / "file").write_bytes(bytes(9 << 20))  # a multipart upload
     assert [("file", store.put("file", file))] == list(store.stamps("file"))
     assert call(server, "MGET", "a", "b") == b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n"
@@ -75,7 +75,7 @@ def test_backups_and_exports_go_to_s3_and_come_back(s3, own_server, tmp_path, mo
     run("backup", f"{s3}/plain", "-p", server.port)
     assert "not empty" in run("backup", f"{s3}/plain", "-p", server.port, code=1)
     run("restore", f"{s3}/plain", tmp_path / "restored")
-    assert "loaded 2 keys" in run("backup", "--verify", tmp_path / "restored")
+    assert "loaded 3 keys" in run("backup", "--verify", tmp_path / "restored")
 
     assert "not an RDB file" in run("export", f"{s3}/notes", "-p", server.port, code=1)
     run("export", f"{s3}/exports/", "-p", server.port)

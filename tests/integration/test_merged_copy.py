@@ -161,7 +161,9 @@ def test_a_backup_copied_to_dump_rdb_is_loaded_and_the_old_data_is_kept(tmp_path
     shutil.copy(backup, dump)
     with started(sharded(tmp_path, *LOGGED)) as server:
         assert "shardis_unloaded_data:rdb" in server.info("persistence")
-    assert dump.read_bytes() == backup.read_bytes()
+    (kept,) = tmp_path.glob("superseded-*")
+    assert dump.read_bytes() == (kept / "dump.rdb").read_bytes() == backup.read_bytes()
+    shutil.rmtree(kept)
     with started(sharded(tmp_path, shards=2)) as server:
         assert value_of(server) == "old"
         assert f"Loading {dump} instead" in server.log(200)

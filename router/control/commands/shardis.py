@@ -24,8 +24,8 @@ from router.control.components import Components, inject
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.runtime_state import as_text
 from router.control.replication.data_loss import DataLoss
-from router.control.topology.slot_migration.mover import WAITING_MAX, SlotMover
 from router.control.replication.moving_in import RECORD_BYTES_MAX
+from router.control.topology.slot_migration.mover import WAITING_MAX, SlotMover
 
 if TYPE_CHECKING:
     from router.config import Config
