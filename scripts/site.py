@@ -47,7 +47,7 @@ CHAPTERS = {
     "Administration": (
         *("production", "deploy", "configuration", "security", "sizing"),
         *("persistence", "backup", "operations", "upgrading"),
-        *("monitoring", "troubleshooting"),
+        *("monitoring", "troubleshooting", "known-issues"),
     ),
     "Replication and clusters": (
         *("topologies", "availability", "replication", "sentinel", "cluster"),
