@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Final
 
 from protocol.command_info import CATEGORIES, categories_of
@@ -82,6 +84,7 @@ class Entry:
     name: str  # in lower case, such as "config|get"
     categories: frozenset[str]
     id: int = -1  # the ID in the command table, or -1 if the table lacks the command
+    bit: int = 0  # in a set of commands: 1 << id, or a bit above all IDs
     container: str = ""
     subcommands: list[str] = field(default_factory=list)
 
@@ -110,6 +113,10 @@ class Catalog:
             if entry.container:
                 self.entries[entry.container].subcommands.append(entry.name)
         self.commands = len(table)
+        absent = count(self.commands)
+        for entry in self.entries.values():
+            entry.bit = 1 << (entry.id if entry.id >= 0 else next(absent))
+        self.everything = self.bits_of(self.entries)
         self.categories: dict[str, list[Entry]] = {
             category: [one for one in self.entries.values() if category in one.categories]
             for category in CATEGORIES
@@ -119,6 +126,10 @@ class Catalog:
     def find(self, name: str) -> Entry | None:
         """Look up a command by name, ignoring case."""
         return self.entries.get(name.lower())
+
+    def bits_of(self, names: Iterable[str]) -> int:
+        """Return distinct commands as a bit set, which is hundreds of times smaller than a set."""
+        return sum(self.entries[name].bit for name in names if name in self.entries)
 
     def is_unsupported(self, name: str) -> bool:
         """Whether `name` is a command or @category that newer servers have and this one lacks."""

@@ -64,7 +64,7 @@ class Selector:
     all_keys: bool = False
     all_channels: bool = False
     future: bool = False  # +@all, which also allows commands added later
-    commands: set[str] = field(default_factory=set)
+    commands: int = 0  # see `Catalog.bits_of`
     firsts: dict[str, list[bytes]] = field(default_factory=dict)  # command -> allowed first args
     keys: dict[bytes, int] = field(default_factory=dict)  # pattern -> READ, WRITE or BOTH
     channels: dict[bytes, None] = field(default_factory=dict)  # an ordered set
@@ -114,20 +114,20 @@ class Selector:
                 category = word[2:].decode("latin-1").lower()
                 if category not in catalog.categories:
                     raise RuleError(UNKNOWN)
-                self._permit(catalog.covered(category), sign == b"+")
+                self._permit(catalog.covered(category), sign == b"+", catalog)
                 self._note(word[1:], sign)
             case b"+":
                 self._allow(word[1:], catalog)
             case b"-":
                 entry = _entry(word[1:], catalog)
-                self._permit({entry.name, *entry.subcommands}, False)
+                self._permit({entry.name, *entry.subcommands}, False, catalog)
                 self._note(entry.name.encode(), b"-")
             case _:
                 raise RuleError(SYNTAX)
 
     def _all_commands(self, allowed: bool, catalog: Catalog) -> None:
         self.future = allowed
-        self.commands = set(catalog.entries) if allowed else set()
+        self.commands = catalog.everything if allowed else 0
         self.rules.clear()
         self.firsts.clear()
 
@@ -147,7 +147,7 @@ class Selector:
     def _allow(self, name: bytes, catalog: Catalog) -> None:
         if b"|" not in name:
             entry = _entry(name, catalog)
-            self._permit({entry.name, *entry.subcommands}, True)
+            self._permit({entry.name, *entry.subcommands}, True, catalog)
             self._note(entry.name.encode(), b"+")
             return
         container, _, argument = name.rpartition(b"|")
@@ -157,18 +157,18 @@ class Selector:
         if not argument:
             raise RuleError(SYNTAX)
         if entry.subcommands:
-            self._permit({_entry(name, catalog).name}, True)
+            self._permit({_entry(name, catalog).name}, True, catalog)
         else:
             known = self.firsts.setdefault(entry.name, [])
             if argument.lower() not in [one.lower() for one in known]:
                 known.append(argument)
         self._note(name, b"+")
 
-    def _permit(self, names: set[str], allowed: bool) -> None:
+    def _permit(self, names: set[str], allowed: bool, catalog: Catalog) -> None:
         if allowed:
-            self.commands |= names
+            self.commands |= catalog.bits_of(names)
         else:
-            self.commands -= names
+            self.commands &= ~catalog.bits_of(names)
         for name in names & self.firsts.keys():
             del self.firsts[name]
 
@@ -206,7 +206,7 @@ class Selector:
         parts = [self.describe_keys(), channels, self.describe_commands()]
         return b" ".join(filter(None, parts))
 
-    def _withheld(self) -> set[str]:
+    def _withheld(self, catalog: Catalog) -> set[str]:
         """Return the SHARDIS subcommands to deny because an equivalent command is denied.
 
         For example, SHUTDOWN RESTART does the same as SHARDIS RESTART, so `+@all -shutdown` denies
@@ -215,16 +215,16 @@ class Selector:
         return {
             name
             for name, former in FORMER_COMMANDS.items()
-            if former not in self.commands
+            if not self.commands & catalog.bits_of([former])
             and {b"+shardis", b"+" + name.encode()}.isdisjoint(self.rules)
         }
 
     def compile(self, catalog: Catalog) -> CompiledSelector:
         """Return this selector in the compact form that permission checks use (sessions/acl)."""
         bits: bytes | None = None
-        if len(self.commands) != len(catalog.entries):
-            names = self.commands - self._withheld()
-            total = sum(1 << entry.id for name in names if (entry := catalog.entries[name]).id >= 0)
+        if self.commands != catalog.everything:
+            total = self.commands & ~catalog.bits_of(self._withheld(catalog))
+            total &= (1 << catalog.commands) - 1
             bits = total.to_bytes(catalog.commands // 8 + 1, "little")
         return (
             bits,

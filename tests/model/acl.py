@@ -33,7 +33,7 @@ def _by(selector: Selector, command: Command, args: list[bytes]) -> tuple[int, i
     name = command.name.lower()
     first = args[1].lower() if len(args) > 1 else None
     if (
-        name not in selector.commands
+        not selector.commands >> command.id & 1
         and F.NO_AUTH not in command.flags
         and first not in [word.lower() for word in selector.firsts.get(name, [])]
     ):
