@@ -60,7 +60,7 @@ cdef class Acks(WaitLink):
         cdef bytes wanted = args[1], timeout = args[2]
         cdef int64_t timeout_ms = 0
         if (
-            self.transport is None
+            self.transport is None or session.has_left
             or not parse_int64(wanted, len(wanted), &wait.wanted) or wait.wanted <= 0
             or not parse_int64(timeout, len(timeout), &timeout_ms)
             or not 0 <= timeout_ms <= TIMEOUT_MS_MAX
@@ -83,6 +83,9 @@ cdef class Acks(WaitLink):
                 self.ensure_link()
             return False
         self._begin(wait, session, timeout_ms, elapsed_seconds)
+        if session.has_left:    # before it was blocked, so nothing else would end the wait
+            self.end(session, b"")
+            session.forget_input()
         return True
 
     async def block_for_fsync(self, session, request):
