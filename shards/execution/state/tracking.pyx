@@ -156,6 +156,17 @@ cdef void invalidate(TrackingTable *table, uint64_t hash, const char *key, size_
         broadcast(table, key, n, 0 if event == EVENT_EXPIRED or event == EVENT_EVICTED else client)
 
 
+cdef int invalidate_all(TrackingTable *table, uint64_t by, uint64_t transaction) except -1:
+    cdef Told *told
+    clear_keys(table)
+    for link in [*range(table.told_size), <uint16_t>LINK_PORT]:
+        told = told_of(table, link)
+        if told.listens:
+            note_all(told, by, transaction)
+            table.due = True
+    return 0
+
+
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
                      int64_t count) noexcept nogil:
     cdef TrackingTable *table = <TrackingTable *>owner
@@ -175,6 +186,7 @@ cdef class TentativeTracking:
     cdef TrackingTable *table
     cdef list steps             # (key, event, client ID, 0) or (key, 0, 0, tracker)
     cdef set changed
+    cdef bint has_flushed       # a step without a key: (None, 0, client ID, transaction ID)
 
     def __cinit__(self):
         self.steps = []
@@ -182,8 +194,10 @@ cdef class TentativeTracking:
 
     def commit(self):
         cdef bytes key
-        self.changed.clear()
         for key, event, client, tracker in self.steps:
+            if key is None:
+                invalidate_all(self.table, client, tracker)
+                continue
             hash = store_hash(self.table.store, key, len(key))
             if tracker:
                 remember(self.table, hash, key, len(key), tracker)
@@ -207,7 +221,7 @@ cdef bint defer_read(TrackingTable *table, const char *key, size_t n,
                      uint64_t tracker) noexcept with gil:
     """A read that follows a deferred change must not be invalidated by it. True: deferred too."""
     cdef TentativeTracking tentative = deferred_for(table.store, TentativeTracking)
-    if key[:n] not in tentative.changed:
+    if not tentative.has_flushed and key[:n] not in tentative.changed:
         return False
     tentative.steps.append((key[:n], 0, 0, tracker))
     return True
@@ -350,16 +364,13 @@ cdef class Tracking:
             tell_readers(&self.table, dict_hash(self.table.keys, key, len(key)), key, len(key), 0)
 
     def flushed(self, uint64_t transaction=0):
-        """A database was emptied, which invalidates everything, even if it is rolled back."""
-        cdef Told *told
-        if is_tentative(self.table.store):
-            deferred_for(self.table.store, TentativeTracking).commit()
-        clear_keys(&self.table)
-        for link in [*range(self.table.told_size), <uint16_t>LINK_PORT]:
-            told = told_of(&self.table, link)
-            if told.listens:
-                note_all(told, self.table.current, transaction)
-                self.table.due = True
+        """A database was emptied, which invalidates everything once it is committed."""
+        if not is_tentative(self.table.store):
+            invalidate_all(&self.table, self.table.current, transaction)
+            return
+        cdef TentativeTracking tentative = deferred_for(self.table.store, TentativeTracking)
+        tentative.table, tentative.has_flushed = &self.table, True
+        tentative.steps.append((None, 0, self.table.current, transaction))
 
     @property
     def figures(self):
