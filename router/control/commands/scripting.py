@@ -6,12 +6,14 @@ and polls that memory for a kill request.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Any, Final
 
 from actors.ipc.page import ROOM_FOR_WORKERS
 from protocol.commands import F, Request, Response
 from protocol.errors import BUSY, CommandError, wrong_count
+from router.config import Config
 from router.control.admin import GATHERED, Call, admin_command
 from router.control.clients.busy_scripts import (
     CAN_ROLL_BACK,
@@ -25,6 +27,7 @@ from router.control.clients.busy_scripts import (
 )
 from router.control.commands.replies import write_value
 from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.fanout import command_waits
 from router.control.supervisor.supervisor import Supervisor
 
 WHILE_BUSY: dict[str, Any] = {
@@ -35,6 +38,7 @@ WHILE_BUSY: dict[str, Any] = {
 TO_ALL: dict[str, Any] = {"request": Request.ALL_SHARDS, "response": Response.ONE_SUCCEEDED}
 ASK_SECONDS_MAX: Final = 1.0
 """The timeout for a shard's reply, in case the shard has just started a long script."""
+POLL_SECONDS: Final = 0.005
 UNKILLABLE = (
     b"UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
     b"either wait the script termination or kill the server in a hard way using the SHUTDOWN "
@@ -48,30 +52,36 @@ NO_ROLLBACK = (
 
 
 @admin_command("SCRIPT|KILL", arity=2, extended=True, **WHILE_BUSY, **TO_ALL)
-async def script_kill(call: Call, supervisor: Supervisor) -> None:
+async def script_kill(call: Call, supervisor: Supervisor, config: Config) -> None:
     """Kill the busy scripts that have not written anything. O(processes)
 
     ROLLBACK also kills functions, and those whose writes can be undone.
     """
-    if len(call.args) == 2:
-        kill_scripts(supervisor, SCRIPT)
-    elif len(call.args) == 3 and call.args[2].upper() == b"ROLLBACK":
+    options = [word.upper() for word in call.args[2:]]
+    if options not in ([], [b"ROLLBACK"]):
+        raise wrong_count(b"SCRIPT|KILL")
+    await await_scripts(call, supervisor, config)
+    if options:
         roll_back_scripts(supervisor)
     else:
-        raise wrong_count(b"SCRIPT|KILL")
+        kill_scripts(supervisor, SCRIPT)
     call.reply.ok()
 
 
 @admin_command("FUNCTION|KILL", arity=2, **WHILE_BUSY, **TO_ALL)
-async def function_kill(call: Call, supervisor: Supervisor) -> None:
+async def function_kill(call: Call, supervisor: Supervisor, config: Config) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
+    await await_scripts(call, supervisor, config)
     kill_scripts(supervisor, FUNCTION)
     call.reply.ok()
 
 
 @admin_command("FUNCTION|STATS", arity=2, **WHILE_BUSY, **GATHERED)
-async def function_stats(call: Call, supervisor: Supervisor, stats: ServerStats) -> None:
+async def function_stats(
+    call: Call, supervisor: Supervisor, stats: ServerStats, config: Config
+) -> None:
     """Return the busy function, if any, and the library and function counts. O(libraries)"""
+    await await_scripts(call, supervisor, config)
     libraries, functions = await count_functions(supervisor, stats)
     busy = running(supervisor.plan.page)
     notes = [supervisor.plan.notes.read(one.process) for one in busy if one.state & FUNCTION]
@@ -84,6 +94,27 @@ async def function_stats(call: Call, supervisor: Supervisor, stats: ServerStats)
         script = {"name": name, "command": words, "duration_ms": duration_ms}
     counts = {"libraries_count": libraries, "functions_count": functions}
     write_value(call.reply, {"running_script": script, "engines": {"LUA": counts}})
+
+
+async def await_scripts(call: Call, supervisor: Supervisor, config: Config) -> None:
+    """Wait until the commands in flight have ended, or a script is past busy-reply-threshold.
+
+    Redis reads no command before then, so a kill that is sent early is obeyed at the threshold.
+    """
+    page, threshold_seconds = supervisor.plan.page, config["busy-reply-threshold"] / 1000
+    if call.in_exec or not threshold_seconds or running(page):
+        return
+    # A script can start on a shard, and then start over in a worker.
+    seconds = 2 * threshold_seconds + ASK_SECONDS_MAX
+    ended = asyncio.ensure_future(
+        supervisor.ask(supervisor.client_holders, {"op": "settle"}, seconds)
+    )
+    try:
+        with command_waits():
+            while not (ended.done() or running(page)):
+                await asyncio.wait([ended], timeout=POLL_SECONDS)
+    finally:
+        ended.cancel()
 
 
 async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[int, int]:
