@@ -7,6 +7,7 @@ The hash table grows by linear hashing, one bucket at a time, so no write rehash
 cimport cython
 from cpython.array cimport array
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy
 
 from protocol.buffer cimport Buffer
 from shards.memory.allocation cimport Pool
@@ -50,3 +51,14 @@ cdef class Dictionary:
     # Free up to so many allocations, and return whether more remain. Nothing else may follow.
     cdef bint dispose(self, size_t steps) noexcept
     cdef int check(self) except -1
+
+
+cdef inline Entry *entry_of(Dictionary self, uint32_t number) noexcept:
+    return <Entry *>self.entries.data + number
+
+
+cdef inline const uint8_t *bytes_of(const Entry *entry) noexcept:
+    cdef const uint8_t *data = &entry.text[0]
+    if entry.length > INLINE_TEXT_BYTES:
+        memcpy(&data, entry.text, sizeof(data))
+    return data

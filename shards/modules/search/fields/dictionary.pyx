@@ -29,17 +29,6 @@ cdef struct Place:
     uint32_t at
 
 
-cdef inline Entry *entry_of(Dictionary self, uint32_t number) noexcept:
-    return <Entry *>self.entries.data + number
-
-
-cdef inline const uint8_t *bytes_of(const Entry *entry) noexcept:
-    cdef const uint8_t *data = &entry.text[0]
-    if entry.length > INLINE_TEXT_BYTES:
-        memcpy(&data, entry.text, sizeof(data))
-    return data
-
-
 cdef inline Text text_of(const Entry *entry) noexcept:
     return Text(bytes_of(entry), bytes_of(entry) + entry.length)
 

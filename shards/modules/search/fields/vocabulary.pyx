@@ -329,6 +329,8 @@ cdef class Vocabulary:
         cdef size_t count = 0
         cdef const Term *term
         found = None
+        if among is not None and not among:
+            return BitMap()
         for number in numbers:
             term = term_of(self, number)
             if term.has_bitmap:

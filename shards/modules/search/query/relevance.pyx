@@ -13,6 +13,7 @@ from libc.stdint cimport uint64_t
 from shards.modules.search.fields.vocabulary cimport Document, Vocabulary, document_of, term_of
 from shards.modules.search.query.contenders cimport Contenders
 from shards.modules.search.query.evaluate cimport Evaluator, Match
+from shards.modules.search.query.expansions cimport frequency_table
 from shards.modules.search.query.measures cimport Measures
 from shards.modules.search.query.scoring cimport Features, Hit, Scorer
 from shards.modules.search.query.terms cimport ScoredTerm, ScoredTerms
@@ -89,7 +90,9 @@ cdef class Relevance:
         live = self.evaluator.index.live
         among = self.visible if len(self.visible) < len(live) else None
         terms = [(term.key, term.weight, document_frequency(term, among, self.evaluator.check))
-                 for term in self.terms.terms]
+                 for term in self.terms.terms if not term.pattern]
+        terms += [(key, weight, frequency_table(words, among, live, self.evaluator.check))
+                  for key, weight, words in self.terms.patterns]
         lengths = field_lengths(self.evaluator.text_fields, among, live)
         return len(self.visible), lengths, terms, leaders
 

@@ -29,6 +29,8 @@ cdef class Scorer:
     cdef double average_length
     cdef double highest         # for BM25STD.NORM; otherwise 0
     cdef dict numbers           # of the terms, by key
+    cdef dict patterns          # (weight, the shards' frequency tables), by key
+    cdef double total           # of documents
     cdef Buffer weights         # double, by number; they include the IDF
     cdef Buffer hits            # scratch space
 

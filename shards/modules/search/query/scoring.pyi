@@ -12,6 +12,7 @@ _Features: TypeAlias = Sequence[Any]
 # - its number of documents;
 # - each TEXT field's weight and number of words;
 # - each query term's key, weight and number of documents, where None stands for an IDF of 1;
+#   a pattern has a frequency_table.pxd in place of the number;
 # - for BM25STD.NORM, the features of the matches that could have the highest score.
 _Statistics: TypeAlias = Sequence[Any]
 

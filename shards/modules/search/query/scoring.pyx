@@ -4,6 +4,7 @@ cimport cython
 from libc.math cimport floor, log, log2, tanh
 
 from protocol.buffer cimport buffer_append, buffer_free
+from shards.modules.search.query.frequency_table cimport frequency_in
 
 DEFAULT_TANH_FACTOR = 4
 SCORERS = (
@@ -30,6 +31,22 @@ cdef double idf(Scorer self, double total, double documents) noexcept:
     return floor(log2(1 + (total + 1) / max(documents, 1)))
 
 
+cdef Py_ssize_t number_of(Scorer self, bytes key) except -1:
+    """An expansion gets its weight on first use. A term that no shard has reported has none."""
+    number = self.numbers.get(key)
+    if number is not None:
+        return number
+    cdef size_t start = key.find(b"*") + 1
+    cdef double weight, documents = 0
+    weight, tables = self.patterns.get(key[:start], (0, ()))
+    for table in tables:
+        documents += frequency_in(table, <const char *>key + start, len(key) - start)
+    weight *= idf(self, self.total, documents)
+    buffer_append(&self.weights, &weight, sizeof(weight))
+    self.numbers[key] = number = len(self.numbers)
+    return number
+
+
 @cython.final
 cdef class Scorer:
     """A function from a document's features to its score."""
@@ -41,15 +58,19 @@ cdef class Scorer:
         self.is_standard, self.is_tfidf = name.startswith("BM25STD"), name.startswith("TFIDF")
         self.b = B
         self.tanh_factor = tanh_factor if name == "BM25STD.TANH" else 0
-        self.numbers = {}
+        self.numbers, self.patterns = {}, {}
         for visible, _, terms, _ in parts:
             total += <double>visible
             for key, weight, documents in terms:
+                if type(documents) is bytes:
+                    self.patterns.setdefault(key, (weight, []))[1].append(documents)
+                    continue
                 if key not in self.numbers:
                     self.numbers[key] = len(self.numbers)
                     buffer_append(&self.weights, &weight, sizeof(weight))
                 if documents is not None:
                     counts[key] = counts.get(key, 0) + documents
+        self.total = total
         self.average_length = length / total if length else 0
         for key, documents in counts.items():
             (<double *>self.weights.data)[<size_t>self.numbers[key]] *= idf(self, total, documents)
@@ -62,8 +83,8 @@ cdef class Scorer:
         buffer_free(&self.hits)
 
     cdef double weight(self, bytes key) except? -1:
-        number = self.numbers.get(key)
-        return 0 if number is None else (<double *>self.weights.data)[<size_t>number]
+        cdef size_t number = number_of(self, key)
+        return (<double *>self.weights.data)[number]
 
     cdef double rank_of(self, const Features *features, const double *weights) noexcept:
         cdef double damping = K1, gain = K1 + 1, total = 0
@@ -88,7 +109,7 @@ cdef class Scorer:
             return boost
         self.hits.used = 0
         for key, frequency in frequencies:
-            hit = Hit(self.numbers[key], frequency)
+            hit = Hit(number_of(self, key), frequency)
             buffer_append(&self.hits, &hit, sizeof(hit))
         cdef Features native = Features(boost, norm, <Hit *>self.hits.data, len(frequencies))
         return self.rank_of(&native, <double *>self.weights.data)

@@ -1,8 +1,8 @@
 """Splits a query's clauses into the terms that Redis scores, each with its own document frequency.
 
 A word has one for itself, its stem, the stem's inflections and each of its synonym groups.
-A pattern has one for each expansion, but only a document's first counts. A term's frequency covers
-all TEXT fields.
+A pattern has one for each expansion in the matches, but only a document's first counts. A term's
+frequency covers all TEXT fields.
 """
 
 cimport cython
@@ -38,5 +38,6 @@ cdef class ScoredTerms:
     cdef list filters
     cdef list clauses           # each after its children
     cdef size_t leaves          # the scored ones, including those without terms on this shard
-    cdef uint32_t patterns
+    cdef list patterns          # (key, weight, numbers by Vocabulary) with all their expansions
+    cdef object matches
     cdef size_t width           # no document has more of the terms

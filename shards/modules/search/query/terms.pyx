@@ -8,6 +8,7 @@ cimport cython
 
 from shards.modules.search.fields.vocabulary cimport Vocabulary
 from shards.modules.search.query.evaluate cimport Evaluator, Match
+from shards.modules.search.query.expansions cimport occurring
 
 
 @cython.final
@@ -26,8 +27,8 @@ cdef class ScoredTerms:
     """The terms of an evaluated query."""
 
     def __cinit__(self, Evaluator evaluator, Match root):
-        self.evaluator = evaluator
-        self.terms, self.filters, self.clauses = [], [], []
+        self.evaluator, self.matches = evaluator, root.ids
+        self.terms, self.filters, self.clauses, self.patterns = [], [], [], []
         if evaluator.options.scorer != "DOCSCORE":
             visit(self, root, None, 1, True)
         self.terms += self.filters
@@ -103,21 +104,30 @@ cdef int add_forms(ScoredTerms self, Clause clause, double weight, double outer_
     return 0
 
 
-cdef int add_expansions(ScoredTerms self, Clause clause, double weight) except -1:
+cdef int add_pattern(ScoredTerms self, list terms, Clause clause, double weight,
+                     dict words) except -1:
+    """An expansion's key is that of its pattern, which ends with its only star, and its text."""
     cdef dict by_text = {}
+    cdef bytes name = b"%d*" % len(self.patterns)
     cdef Vocabulary field
-    for field in self.evaluator.text_fields:
-        self.evaluator.check()
-        numbers = clause.match.words.get(field)
-        if numbers is None:
-            numbers = self.evaluator.expansions(field, clause.match.node.text)
-        for number in numbers:
-            by_text.setdefault(field.text(number), {}).setdefault(field, []).append(number)
-    self.patterns += 1
+    self.patterns.append((clause.key + name, weight, words))
     self.width += 1
+    for field, numbers in words.items():
+        self.evaluator.check()
+        for number in occurring(field, numbers, self.matches):
+            by_text.setdefault(field.text(number), {}).setdefault(field, []).append(number)
     for text in sorted(by_text):
-        add(self.terms, clause, text, weight, by_text[text]).pattern = self.patterns
+        add(terms, clause, name + text, weight, by_text[text]).pattern = len(self.patterns)
     return 0
+
+
+cdef int add_expansions(ScoredTerms self, Clause clause, double weight) except -1:
+    cdef dict words = {}
+    for field in self.evaluator.text_fields:
+        words[field] = clause.match.words.get(field)
+        if words[field] is None:
+            words[field] = self.evaluator.expansions(field, clause.match.node.text)
+    return add_pattern(self, self.terms, clause, weight, words)
 
 
 cdef int add_tags(ScoredTerms self, Clause clause, double weight) except -1:
@@ -127,12 +137,8 @@ cdef int add_tags(ScoredTerms self, Clause clause, double weight) except -1:
     for number in literals:
         add(self.filters, clause, b":" + tags.text(number), weight, {tags: [number]})
     self.width += min(<size_t>len(literals), tags.longest)
-    for at, tag in enumerate(node.tags):
+    for tag in node.tags:
         if type(tag) is Pattern:
-            self.patterns += 1
-            self.width += 1
-            start = b"%d:" % at
-            for number in self.evaluator.expansions(tags, tag):
-                name = start + tags.text(number)
-                add(self.filters, clause, name, weight, {tags: [number]}).pattern = self.patterns
+            words = {tags: self.evaluator.expansions(tags, tag)}
+            add_pattern(self, self.filters, clause, weight, words)
     return 0
