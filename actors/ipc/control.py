@@ -185,7 +185,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         self._on_request = on_request
         self._on_close = on_close
         # Called before each frame is sent, so that the owner can update shared memory first.
-        # `request_now` does not call it.
+        # `request_now` does not call it, nor does a request for stats, which reveals nothing.
         self.before_send: Callable[[], None] = lambda: None
         self._frames = Frames()
         # Messages received but not yet handled. `request_now` can leave some here, and the next
@@ -226,7 +226,10 @@ class ControlLink(asyncio.Protocol, Generic[M]):
             number, frame = self._next_request(message)
         except ControlFailure as error:
             return _failed(error)
-        self._write(frame)
+        if message.get("op") == "stats":
+            self._transport.write(frame)
+        else:
+            self._write(frame)
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._waiting[number] = future
         future.add_done_callback(lambda _: self._waiting.pop(number, None))

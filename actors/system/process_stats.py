@@ -7,6 +7,7 @@ import resource
 from typing import Final, TypedDict
 
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+STATM_BYTES_MAX: Final = 256
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
@@ -33,8 +34,11 @@ def own_process_stats() -> ProcessStats:
 def resident_bytes(pid: int) -> int:
     """Return a process's RSS, or 0 if it has exited."""
     try:
-        with open(f"/proc/{pid}/statm", "rb") as file:
-            return int(file.read().split()[1]) * PAGE_BYTES
+        descriptor = os.open(f"/proc/{pid}/statm", os.O_RDONLY)  # a third of the cost of `open`
+        try:
+            return int(os.read(descriptor, STATM_BYTES_MAX).split()[1]) * PAGE_BYTES
+        finally:
+            os.close(descriptor)
     except (OSError, IndexError, ValueError):
         return 0
 

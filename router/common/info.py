@@ -68,6 +68,6 @@ def section_text(name: str, fields: Iterable[tuple[str, Any]] | str) -> bytes:
     `fields` is either (name, value) pairs or text that is already formatted.
     """
     if not isinstance(fields, str):
-        fields = "".join(f"{key}:{value}\r\n" for key, value in fields)
+        fields = "".join([f"{key}:{value}\r\n" for key, value in fields])
     title = TITLES.get(name, name.capitalize())
     return f"# {title}\r\n{fields}".encode("utf-8", "surrogateescape")

@@ -1,5 +1,8 @@
 """For a host that can answer a barrier from memory, without stopping the session's pipeline."""
 
+from libc.stdint cimport uint32_t
+
+from protocol.counters cimport COUNTER_START
 from sessions.core.session cimport Session
 from sessions.core.state cimport STATE_BARRIER
 from sessions.stats.counts cimport CommandCounts
@@ -14,8 +17,8 @@ def answer_now(Session session not None, bytes reply not None):
 
 
 def requests_of(Session session not None):
-    """A number that changes whenever the session sends something to a shard."""
-    return session.ring.tail
+    """A number that starts at 0, and changes whenever the session sends something to a shard."""
+    return <uint32_t>(session.ring.tail - COUNTER_START)
 
 
 def calls_of(CommandCounts counts not None, unsigned int id):

@@ -68,11 +68,11 @@ cdef class CommandCounts:
 
     def by_command(self):
         """{name: [calls, microseconds, rejected, failed]}"""
+        cdef size_t id
         return {
-            command.name.lower(): [
-                self.calls[command.id], self.microseconds[command.id],
-                self.rejected[command.id], self.failed[command.id],
+            self.table.table.by_id[id].name.lower(): [
+                self.calls[id], self.microseconds[id], self.rejected[id], self.failed[id],
             ]
-            for command in self.table.table
-            if self.calls[command.id] or self.rejected[command.id] or self.failed[command.id]
+            for id in range(self.table.count)
+            if self.calls[id] or self.rejected[id] or self.failed[id]
         }

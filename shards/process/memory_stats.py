@@ -44,6 +44,7 @@ class MemoryStats:
         self._databases = databases
         self._indexes: list[tuple[Index, Index]] = []
         self._indexes_until = 0.0  # when the cached measurement expires
+        self._measured_at = -1  # the used memory at that measurement
         self.startup = keyspace.used_memory
         self.record_baseline()
 
@@ -59,7 +60,9 @@ class MemoryStats:
         `Index` is a tuple of these stats, not a search index. A recent result may be reused.
         """
         started = time.monotonic()
-        if started >= self._indexes_until:
+        # A table cannot come, go or be resized without a change in the memory.
+        if started >= self._indexes_until and self._measured_at != self._keyspace.used_memory:
+            self._measured_at = self._keyspace.used_memory
             measure = self._keyspace.index_figures
             self._indexes = [
                 (Index(*measure(number)), Index(*measure(number, expiring=True)))

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from router.worker.polls.polls import EXACT_POLLS_MAX
+from router.worker.polls.polls import EXACT_HANDSHAKES_MAX, EXACT_POLLS_MAX
 from tests.support.patience import until
 from tests.support.replicas import OK, PATIENCE_SECONDS, ManualReplica, pid_of, running
 from tests.support.resp_client import RespClient, encode, parse
@@ -217,3 +217,18 @@ def test_key_counts_wait_for_a_participant_but_not_forever() -> None:
             other.call("EXISTS", "a")
         assert fields_of(poller.read_reply())["db0"].startswith("keys=2,")
         assert writer.read_reply() == OK
+
+
+def test_a_storm_of_handshakes_is_answered_from_the_cache() -> None:
+    with running("--save", "", "--io-workers", "1") as server:
+        collections = set()
+        for count in range(3 * EXACT_HANDSHAKES_MAX):
+            with server.client() as client:
+                fields = info(client)
+                assert fields.get("db0", "keys=0,").startswith(f"keys={count},")
+                collections.add(fields["used_cpu_user"] + fields["used_cpu_sys"])
+                assert client.call("SET", count, 1) == OK
+        assert len(collections) < 3 * EXACT_HANDSHAKES_MAX
+        with server.client() as client:
+            client.call("GET", "missing")
+            assert info(client)["keyspace_misses"] == "1"

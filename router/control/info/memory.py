@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from actors.system.container import memory_bytes
@@ -18,6 +20,13 @@ if TYPE_CHECKING:
 
 
 UNITS = "KMGTP"
+LIMIT_SECONDS = 10
+
+
+@lru_cache(maxsize=1)
+def system_memory(period: int) -> int:
+    """Read the memory limit once per period. Its files cost more than all the rest of INFO."""
+    return memory_bytes()
 
 
 def human(size: int) -> str:
@@ -60,7 +69,7 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("allocator_active", active),
         ("allocator_resident", active),
         ("allocator_muzzy", 0),  # a page state of jemalloc
-        *sized("total_system_memory", memory_bytes()),
+        *sized("total_system_memory", system_memory(int(time.monotonic() // LIMIT_SECONDS))),
         *script_memory(figures),
         *sized("maxmemory", config["maxmemory"]),
         ("maxmemory_policy", config["maxmemory-policy"]),

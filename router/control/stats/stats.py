@@ -119,6 +119,7 @@ class ShardStats(ProcessStats, total=False):
     library_bytes: int
     search_bytes: int
     indexes: list[tuple[bytes, int, int, int, float]]  # name, documents, bytes, failures, progress
+    stopped_indexes: list[bytes]  # their builds have run out of memory
     skipped_indexes: list[tuple[bytes, bytes]]  # name, reason
     transit_bytes: int  # the part of used_memory for temporary copies and uncommitted changes
     uncounted_bytes: int  # the part of used_memory that is exempt from maxmemory
@@ -211,7 +212,11 @@ def ranked(surveys: Iterable[tuple[int, Any]], measure: str) -> list[tuple[Any, 
 
 def total(answers: Iterable[Any], figure: str) -> int:
     """Sum the field `figure` over the processes' stats in `answers`, skipping any that are None."""
-    return sum(int(answer.get(figure, 0)) for answer in answers if answer)
+    found = 0
+    for answer in answers:  # INFO calls this 100 times, and a generator would triple the cost
+        if answer and figure in answer:
+            found += answer[figure]
+    return int(found)
 
 
 def average(answers: Iterable[Any], figure: str) -> float:

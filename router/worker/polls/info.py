@@ -22,6 +22,8 @@ from router.worker.polls.template import Live, Template
 
 LAG_NS_MAX: Final = 90_000_000
 """The maximum age of cached stats, leaving a margin below the documented 100 ms."""
+HANDSHAKE_LAG_NS_MAX: Final = 1_000_000_000
+"""The same for the first INFO of each new connection, while many arrive."""
 CONFIRM_POLL_SECONDS: Final = 0.001
 
 
@@ -61,32 +63,32 @@ class InfoView:
         self._complete_at = 0  # the stats include all commands that this worker answered until then
         self._errors = self._health = self._other_calls = -1
 
-    def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
+    def is_ready(self, now: int, active_at: int, lag_ns: int) -> bool:
         """Return whether the cached data is fresh enough to answer a client's INFO.
 
-        `may_lag` allows slightly outdated stats. They must still include the client's own commands,
+        The stats may be `lag_ns` old. They must still include the client's own commands,
         which had all finished by `active_at`. Times are monotonic nanoseconds.
         """
-        if not self._are_stats_ready(now, active_at, may_lag):
+        if not self._are_stats_ready(now, active_at, lag_ns):
             return False
         if self._has_keyspace:
             self._keyspace = self._sources.keyspace.section_now() or b""
             return bool(self._keyspace)
         return True
 
-    def _are_stats_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
+    def _are_stats_ready(self, now: int, active_at: int, lag_ns: int) -> bool:
         if self._has_counts and not self._counts.is_confirmed(self._boot.page.workers, now):
             return False
         if not self._remote:
             return True
         if (
-            self._collected_at < max(now - LAG_NS_MAX, self._changed_at[0])
+            self._collected_at < max(now - (lag_ns or LAG_NS_MAX), self._changed_at[0])
             or self._health != self._boot.health.state[0]
-            or (self._is_detailed and not (may_lag and self._only_info_has_run()))
+            or (self._is_detailed and not (lag_ns and self._only_info_has_run()))
         ):
             return False
         return not self._has_stats or (
-            may_lag and active_at <= self._complete_at and self._errors == self._count_errors()
+            lag_ns > 0 and active_at <= self._complete_at and self._errors == self._count_errors()
         )
 
     def _only_info_has_run(self) -> bool:
@@ -107,34 +109,34 @@ class InfoView:
     def text(self) -> bytes:
         return self._template.fill()
 
-    async def refresh(self, active_at: int, may_lag: bool) -> None:
+    async def refresh(self, active_at: int, lag_ns: int) -> None:
         """Update the cached stats and key counts for INFO. Raises ControlClosed, ControlFailure.
 
-        With `may_lag`, the stats may miss the commands that finished after `active_at`, a monotonic
-        time in nanoseconds.
+        With a `lag_ns`, the stats may miss the commands that finished after `active_at`, a
+        monotonic time in nanoseconds.
         """
-        await self._refresh_stats(active_at, may_lag)
+        await self._refresh_stats(active_at, lag_ns)
         if self._has_keyspace:
             if (section := await self._sources.keyspace.section()) is None:
                 raise ControlFailure("a shard has not reported its key counts")
             self._keyspace = section
 
-    async def _refresh_stats(self, active_at: int, may_lag: bool) -> None:
+    async def _refresh_stats(self, active_at: int, lag_ns: int) -> None:
         begun = time.monotonic_ns()
         while self._has_counts and not self._counts.is_confirmed(self._boot.page.workers, begun):
             await asyncio.sleep(CONFIRM_POLL_SECONDS)
             if time.monotonic_ns() - begun > 10 * LAG_NS_MAX:
                 break
         now, health = time.monotonic_ns(), self._boot.health.state[0]
-        if self._are_stats_ready(begun, active_at, may_lag) or not self._remote:
+        if self._are_stats_ready(begun, active_at, lag_ns) or not self._remote:
             return
-        is_exact = (self._has_stats and not may_lag) or health != self._health
+        is_exact = (self._has_stats and not lag_ns) or health != self._health
         is_complete = is_exact or active_at > self._complete_at
         is_own = is_complete or self._is_detailed or self._errors != self._count_errors()
         request = SectionsRequest(
             op="info",
             sections=self._remote,
-            since=now if is_exact else max(now - LAG_NS_MAX // 2, self._changed_at[0]),
+            since=now if is_exact else max(now - (lag_ns or LAG_NS_MAX) // 2, self._changed_at[0]),
             shards_since=now if is_complete and self._has_stats else 0,
             own_since=now if is_own and (self._has_stats or self._is_detailed) else 0,
         )

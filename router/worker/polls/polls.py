@@ -21,7 +21,7 @@ from protocol.slots import active_groups
 from replication.status import Status
 from router.common.info import HIDDEN, chosen_sections
 from router.worker.polls.config import ConfigView
-from router.worker.polls.info import InfoView, Sources
+from router.worker.polls.info import HANDSHAKE_LAG_NS_MAX, LAG_NS_MAX, InfoView, Sources
 from router.worker.polls.keyspace import KeyspaceView, replace_section
 from router.worker.polls.role import RoleView
 from router.worker.transactions.merge import bulk, is_error
@@ -37,6 +37,11 @@ QUIET_NS: Final = 50_000_000
 
 Caching starts after more than EXACT_POLLS_MAX consecutive calls that are less than RAPID_NS apart.
 """
+EXACT_HANDSHAKES_MAX: Final = 32
+EXACT_HANDSHAKE_NS: Final = 500_000_000
+"""Clients such as ioredis begin each connection with INFO. A token bucket of this size and refill
+interval, divided among the workers, limits how many of those calls get fresh stats.
+"""
 TOPICS_MAX: Final = 64
 CACHED_ARGUMENT_BYTES_MAX: Final = 1024
 
@@ -46,6 +51,7 @@ class Poll(NamedTuple):
     command: Command
     args: list[bytes]
     active_at: int  # the client's other commands were answered before this time
+    lag_ns: int  # how old the stats may be
 
 
 @dataclass(slots=True)
@@ -92,6 +98,8 @@ class Polls:
         self._seen: dict[int, tuple[int, int, int]] = {}
         self._last_ns = self._count = 0  # time of the last INFO or reply; count of rapid polls
         self._may_lag = False
+        self._page = boot.page
+        self._bucket_full_at = 0
 
     def start(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start answering an INFO, ROLE or CONFIG GET.
@@ -110,10 +118,10 @@ class Polls:
             if topic is None:
                 self._delegate_info(session, command, args)
                 return
-            active_at = 0 if topic.view is None else self._note(session, now)
-            reply = self._reply_now(topic.view, session, now, active_at)
+            active_at, lag_ns = (0, 0) if topic.view is None else self._note(session, args, now)
+            reply = self._reply_now(topic.view, session, now, active_at, lag_ns)
             if reply is None:
-                topic.waiting.append(Poll(session, command, args, active_at))
+                topic.waiting.append(Poll(session, command, args, active_at, lag_ns))
                 if not topic.is_refreshing:
                     topic.is_refreshing = True
                     self._host.spawn(self._serve(topic))
@@ -170,28 +178,38 @@ class Polls:
                 self._topics[key] = topic
         return topic
 
-    def _note(self, session: Session, now: int) -> int:
-        """Record an INFO call, and return a time by which the client's other commands had finished.
+    def _note(self, session: Session, args: list[bytes], now: int) -> tuple[int, int]:
+        """Record an INFO call, and return its `Poll.active_at` and `Poll.lag_ns`.
 
-        The stats in the reply must not be older than that. The time is in monotonic nanoseconds,
-        like `now`. It is 0 if the client has sent nothing to a shard or the router.
+        Times are in monotonic nanoseconds. A new connection counts as active, because its client
+        may have just used another.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0
         self._may_lag = self._count > EXACT_POLLS_MAX
         slot = session.slot
         client, requests, active_at = self._seen.get(slot, (0, 0, 0))
-        if client != session.id:
-            requests = active_at = 0
+        is_first = client != session.id
+        has_run = slot in self.hosted or requests_of(session) != (0 if is_first else requests)
+        if is_first and not has_run and len(args) == 1 and not self._take_token(now):
+            self._seen[slot] = session.id, 0, now
+            return 0, HANDSHAKE_LAG_NS_MAX
         # Advance the time only if the client has run another command since its last INFO.
-        if requests != requests_of(session) or slot in self.hosted:
+        if is_first or has_run:
             self.hosted.discard(slot)
             active_at = now
             self._seen[slot] = session.id, requests_of(session), now
-        return active_at
+        return active_at, LAG_NS_MAX if self._may_lag else 0
+
+    def _take_token(self, now: int) -> bool:
+        if self._bucket_full_at - now > EXACT_HANDSHAKES_MAX * EXACT_HANDSHAKE_NS:
+            return False
+        cost_ns = EXACT_HANDSHAKE_NS * self._page.workers
+        self._bucket_full_at = max(self._bucket_full_at, now) + cost_ns
+        return True
 
     def _reply_now(
-        self, view: InfoView | None, session: Session, now: int, active_at: int
+        self, view: InfoView | None, session: Session, now: int, active_at: int, lag_ns: int
     ) -> bytes | None:
         if view is None or view.has_status:
             state = self._role.state
@@ -200,7 +218,7 @@ class Polls:
             if view is None:
                 return self._role.reply(state, state.status)
             view.set_status(state.status)
-        if not view.is_ready(now, active_at, self._may_lag):
+        if not view.is_ready(now, active_at, lag_ns):
             return None
         return verbatim(view.text(), session.resp)
 
@@ -208,7 +226,7 @@ class Polls:
         while topic.waiting:
             polls, topic.waiting = topic.waiting, []
             try:
-                make_reply = await self._refresh(topic.view, max(one.active_at for one in polls))
+                make_reply = await self._refresh(topic.view, polls)
             except (OSError, ControlFailure):
                 for poll in polls:
                     self._delegate(poll.session, poll.command, poll.args)
@@ -218,7 +236,7 @@ class Polls:
                     self._host.fail_barrier(poll.session, poll.command, poll.args, error)
                 continue
             self._last_ns = time.monotonic_ns()
-            for session, command, args, _ in polls:
+            for session, command, args, *_ in polls:
                 begun = time.monotonic_ns()
                 reply = make_reply(session.resp)
                 elapsed = time.monotonic_ns() - begun
@@ -227,17 +245,18 @@ class Polls:
             self._host.schedule_flush()
         topic.is_refreshing = False
 
-    async def _refresh(self, view: InfoView | None, active_at: int) -> Callable[[int], bytes]:
+    async def _refresh(self, view: InfoView | None, polls: list[Poll]) -> Callable[[int], bytes]:
         """Fetch fresh data for INFO, or for ROLE if `view` is None.
 
-        Return a function that builds the reply for a given RESP version. INFO's stats will include
-        the commands that finished before `active_at`, in monotonic nanoseconds.
+        Return a function that builds the reply for a given RESP version. INFO's stats will be fresh
+        enough for all `polls`.
         """
         status: Status | None = None
         if view is None or view.has_status:
             status = await self._role.status()
         if view is not None:
-            await view.refresh(active_at, self._may_lag)
+            active_at = max(one.active_at for one in polls)
+            await view.refresh(active_at, min(one.lag_ns for one in polls))
             if status is None or view.set_status(status):
                 return lambda resp: verbatim(view.text(), resp)
         elif status is not None and (state := self._role.state) is not None:
