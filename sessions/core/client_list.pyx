@@ -1,15 +1,17 @@
 """What CLIENT LIST reports about a session, and its share of maxmemory-clients."""
 
 import logging
-import sys
 
 from protocol.version import REPORTED
 
 cimport cython
+from cpython.object cimport Py_TYPE
 from libc.stdint cimport int64_t
 from libc.string cimport strlen
 
-from actors.ipc.page cimport PROCESS_CLIENT_BYTES, page_largest_client, page_sum
+from actors.ipc.page cimport (
+    PROCESS_CLIENT_BYTES, PROCESS_LARGEST_CLIENT, atomic_load, atomic_store, page_sum,
+)
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport RUN_NO_TOUCH, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns
@@ -224,7 +226,7 @@ cdef class ClientListEntry(ClientState):
 
     cdef size_t memory(self):
         return (
-            sys.getsizeof(self) + touched(&self.input.buffer) + self.unsent()
+            <size_t>Py_TYPE(self).tp_basicsize + touched(&self.input.buffer) + self.unsent()
             + touched(&self.output.tail) - self.output.tail.used
             + self.ring.size * sizeof(Pending)
             # Small arguments are free, so that setting the limit does not exceed it.
@@ -234,7 +236,7 @@ cdef class ClientListEntry(ClientState):
             + len(self.name) + len(self.library_name) + len(self.library_version)
             + (0 if not self.watched else len(self.watched) * <size_t>WATCHED_BYTES)
             + (0 if self.subscribed is None
-               else sum(map(len, self.subscribed.by_kind)) * <size_t>WATCHED_BYTES)
+               else <size_t>sum(map(len, self.subscribed.by_kind)) * <size_t>WATCHED_BYTES)
             + (0 if self.tracker is None else len(self.tracker.prefixes) * <size_t>WATCHED_BYTES)
         )
 
@@ -244,16 +246,18 @@ cdef class ClientListEntry(ClientState):
         cdef int64_t size = 0 if self.state & STATE_CLOSED else <int64_t>self.memory()
         cdef int64_t change = size - self.weighed
         self.weighed = size
+        # First, or another process could see the excess and take its own client for the largest.
+        if size > atomic_load(rules.figures + <int>PROCESS_LARGEST_CLIENT) and not self.no_evict:
+            atomic_store(rules.figures + <int>PROCESS_LARGEST_CLIENT, size)
         rules.note_client_bytes(change)
-        if (
-            size and page_sum(rules.page, PROCESS_CLIENT_BYTES) > <int64_t>rules.client_limit
-            and not rules.evicts
-        ):
-            if size >= page_largest_client(rules.page) and not self.no_evict:
-                self.evict()
-            else:
-                rules.evicts = True        # not now: others may be in the middle of something
-                rules.host.loop.call_soon(rules.evict_clients)
+        cdef int64_t total = page_sum(rules.page, PROCESS_CLIENT_BYTES) if size else 0
+        if total <= <int64_t>rules.client_limit:
+            return 0
+        if 2 * size > total and not self.no_evict:      # so it is the largest
+            self.evict()
+        elif not rules.evicts:
+            rules.evicts = True        # not now: others may be in the middle of something
+            rules.host.loop.call_soon(rules.evict_clients)
         return 0
 
     def evict(self):

@@ -39,6 +39,8 @@ cdef extern from "malloc.h" nogil:
 cdef enum:
     COMMAND_BYTES_MAX = 0x7FFFFFFF  # an envelope's lengths are 32 bits
     INPUT_SHRINK_MS = 2000          # a client that is idle for longer gets no spare input buffer
+    LARGE_CLIENT_BYTES = 256 << 10
+    CLIENT_SLACK = 4                # see `must_evict`: a fraction of maxmemory-clients
     TRIMMED_BYTES_MAX = 4 << 20
     VERBOSE = 15                    # redis-server's log level, as a number of Python's
     KEYS_LOOKED_AT_MAX = 64         # a command with more waits while slots change their shard
@@ -71,6 +73,20 @@ cdef bint awaits_write(DispatcherBase dispatcher, Session session) noexcept:
     if session.waits_for_barrier or not session.state & (STATE_BARRIER | STATE_BLOCKED) or last < 0:
         return False
     return last == dispatcher.exec_id or dispatcher.table.specs[last].flags & FLAGS_MAY_WRITE != 0
+
+
+cdef bint must_evict(DispatcherBase dispatcher, int64_t size) noexcept:
+    """Whether maxmemory-clients requires evicting this process's largest client, of this size.
+
+    A process with a larger one may be idle until its next cron. It is only waited for while the
+    excess is small, or this process has no real share in it.
+    """
+    cdef int64_t limit = <int64_t>dispatcher.client_limit
+    cdef int64_t excess = page_sum(dispatcher.page, PROCESS_CLIENT_BYTES) - limit
+    if excess <= 0:
+        return False
+    return size >= page_largest_client(dispatcher.page) or (
+        size >= LARGE_CLIENT_BYTES and min(excess, dispatcher.client_bytes) > limit // CLIENT_SLACK)
 
 
 cdef class Dispatcher(DispatcherBase):
@@ -496,10 +512,7 @@ cdef class Dispatcher(DispatcherBase):
         if page_sum(self.page, PROCESS_CLIENT_BYTES) <= <int64_t>self.client_limit:
             return
         clients = sorted([(session.weighed, session.id, session) for session in clients])
-        while (
-            clients and size >= page_largest_client(self.page)
-            and page_sum(self.page, PROCESS_CLIENT_BYTES) > <int64_t>self.client_limit
-        ):
+        while clients and must_evict(self, size):
             session = clients.pop()[2]
             session.evict()         # it takes what it had off the total
             size = clients[len(clients) - 1][0] if clients else 0
@@ -513,10 +526,12 @@ cdef class Dispatcher(DispatcherBase):
         for session in self.sessions:
             if session is not None and session.id:
                 memory += session.memory()
-                subscribers += session.subscribed is not None and any(session.subscribed.by_kind)
-                watchers += bool(session.watched)
-                self.note_peaks(
-                    session.input.buffer.size + session.argument_bytes, session.unsent())
+                if session.subscribed is not None and any(session.subscribed.by_kind):
+                    subscribers += 1
+                watchers += session.watched is not None and len(session.watched) > 0
+                input = max(input, session.input.buffer.size + session.argument_bytes)
+                output = max(output, session.unsent())
+        self.note_peaks(input, output)
         for i in range(PEAK_SECONDS):
             input = max(input, self.input_peak[i])
             output = max(output, self.output_peak[i])

@@ -160,5 +160,6 @@ cdef class ClientOutput(ClientListEntry):
         """
         if unlikely(self.attention & ATTENTION_AUTH or self.unchecked > OUTPUT_UNCHECKED_BYTES_MAX):
             self.unchecked = 0
-            self.close_over_limit()
+            if not self.close_over_limit() and self.rules.client_limit and self.id:
+                self.weigh()
         return 0

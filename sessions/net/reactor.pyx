@@ -71,6 +71,7 @@ cdef enum:
     LARGE_READ_BYTES_MAX = 1 << 20      # read at once of a large value
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
+    WEIGHED_BYTES_MIN = 16384           # a larger client is weighed before and after each write
     BUSY_EVENTS_MIN = 4                 # fewer: the next ones are not worth another look yet
     LINGER_PERIODS_MAX = 4              # a round trip can take several under load
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
@@ -553,6 +554,12 @@ cdef class Reactor(Poller):
         cdef TlsStream tls = tls_of(self, session.fd)
         if unlikely(session.close_over_limit()):
             return 0
+        cdef bint is_weighed = unlikely(self.dispatcher.client_limit) and (
+            output.first != NULL or output.tail.used + session.weighed > WEIGHED_BYTES_MIN)
+        if is_weighed:
+            session.weigh()
+            if session.state & STATE_CLOSED:
+                return 0
         if unlikely(self.held is not None):
             left = min(left, self.held.sendable(session))
         while left:
@@ -592,6 +599,10 @@ cdef class Reactor(Poller):
                 continue
             output_clear_tail(output)
             break
+        if is_weighed:
+            session.weigh()
+            if session.state & STATE_CLOSED:
+                return 0
         if unlikely(session.ends()):
             self._close(session)
         elif unlikely(

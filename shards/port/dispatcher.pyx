@@ -92,6 +92,12 @@ cdef bint has_valid_read_options(const char *raw, const Span *spans, uint32_t ar
     return False
 
 
+cdef bint has_too_much_output(Session session) noexcept:
+    """Whether a client exceeds client-output-buffer-limit, or maxmemory-clients all by itself."""
+    return session.id != 0 and (session.exceeds_output_limit() or (
+        0 < session.rules.client_limit < session.unsent() and not session.no_evict))
+
+
 cdef void release_blob_block(void *block) noexcept nogil:
     blob_release(<Blob *><uintptr_t>(<Block *>block).context[0])
 
@@ -662,7 +668,7 @@ cdef class LocalDispatcher(Dispatcher):
         self._send_served()
         if not session.is_dirty:
             session.mark_dirty()
-        if session.id and session.exceeds_output_limit():
+        if has_too_much_output(session):
             session.state |= STATE_CLOSING
         return 0
 
@@ -753,7 +759,7 @@ cdef class LocalDispatcher(Dispatcher):
                 serving.serve(self.running)
             if unlikely(replied > OUTPUT_CHECK_BYTES):
                 replied = 0
-                if session.id and session.exceeds_output_limit():
+                if has_too_much_output(session):
                     session.state |= STATE_CLOSING
                     break
         self.replied = replied
