@@ -49,6 +49,10 @@ QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.PROFILE", "FT.HYBRID")
 """The search commands that read documents from the index named by their first argument."""
 NO_CURSOR: Final = b"ERR Cursor not found"
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
+INDEX_STOPPED: Final = (
+    b"OOM The index is incomplete, because its build ran out of memory. Raise maxmemory, or drop "
+    b"the index and create a smaller one"
+)
 BUILD_MASK_BITS: Final = 2048  # as in actors/ipc/page
 ANY_FIELD: Final = b"\0*"
 ANY_TEXT_FIELD: Final = b"\0TEXT"

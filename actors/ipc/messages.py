@@ -538,7 +538,15 @@ _Shard = _Data | Complete | EndTransactions | Survey | TakeSample | ShardTask
 _Common = (
     _Settings | Slowlog | Monitor | Stats | Query | Clients | Links | ViewChanged | Drain | Exit
 )
-ToChild = _Common | _Worker | WorkerTask | _Shard
+
+
+# An index build has run out of memory. The router passes this from one shard to the others.
+class AbandonIndex(Op[Literal["abandon-index"]]):
+    command: list[bytes]  # the index's FT.CREATE
+    maxmemory: int
+
+
+ToChild = _Common | _Worker | WorkerTask | _Shard | AbandonIndex
 
 # To the router (router/control/requests.py)
 
@@ -689,4 +697,4 @@ Recovering = Recover | RecoveryResult | Together
 _Sessions = RunAdmin | BeginBlock | ConfirmBlock | SectionsRequest | FindClient
 _Keys = SlotSamples | MoveKeys | OthersKeys | Relay | Flushed | AofProblem
 _Replication = ReportStatus | Switch | SnapshotRequest | AdmitPrimary | Notices | ResyncRequest
-ToRouter = Startup | Event | Broken | Recovering | _Sessions | _Keys | _Replication
+ToRouter = Startup | Event | Broken | Recovering | _Sessions | _Keys | _Replication | AbandonIndex

@@ -212,6 +212,8 @@ def _await_build(name: str, source: Server, target: Server, report: Report) -> s
         while int((ours := pairs(target.call("FT.INFO", name)))["indexing"]):
             progress("Building search indexes", int(100 * float(ours["percent_indexed"])), 100)
             time.sleep(POLL_SECONDS)
+    if float(ours.get("percent_indexed", 1)) < 1:
+        return "its build ran out of memory. Raise the target's maxmemory."
     theirs = pairs(source.call("FT.INFO", name))
     if missing := _field_names(theirs) - _field_names(ours):
         return f"the target's index of that name lacks {', '.join(sorted(missing))}. Drop it."

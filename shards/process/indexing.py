@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from actors.ipc.messages import AbandonIndex
     from actors.ipc.page import SharedPage
     from shards.execution.batch.executor import Executor
     from shards.modules.search.index.catalog import Catalog
@@ -41,6 +42,8 @@ class Indexing:
         self._has_all_keys = False
         self.on_idle_indexes: Callable[[], object] = lambda: None
         """Called repeatedly on shard 0 while a TEMPORARY index has exceeded its idle time."""
+        self.on_abandoned: Callable[[AbandonIndex], object] = lambda message: None
+        """Must pass the message to the other shards' `abandon`."""
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:
@@ -75,6 +78,13 @@ class Indexing:
         self._catalog = catalog
         catalog.on_work = self._wake
         catalog.has_all_keys = lambda: self._has_all_keys
+        catalog.on_abandoned = lambda command, maxmemory: self.on_abandoned(
+            {"op": "abandon-index", "command": command, "maxmemory": maxmemory}
+        )
+
+    def abandon(self, message: AbandonIndex) -> None:
+        if self._catalog is not None:
+            self._catalog.abandon(list(message["command"]), message["maxmemory"])
 
     def _wake(self) -> None:
         """Schedule background indexing, and tell the I/O workers which indexes are being built.

@@ -104,3 +104,5 @@ class LiveConfig:
             int(self.values["maxmemory-samples"]),
             int(self.values["maxmemory-eviction-tenacity"]),
         )
+        if self.runner.context.search is not None:
+            self.runner.context.search.resume_builds()

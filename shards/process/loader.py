@@ -82,6 +82,7 @@ class Loader:
         """
         publishing = asyncio.create_task(self._publish_memory())
         await self._load()
+        self.runner.memory_limit.end_replay()
         await indexing.load(lambda: self._is_first_load and self.values["search-wait-on-load"])
         if progress := self.progress():
             self._final_progress = progress | {"is_done": True}

@@ -139,6 +139,7 @@ class StatsReporter:
             "search_bytes": self.runner.memory_limit.search_bytes,
             "indexes": [] if search is None else search.statistics(),
             "skipped_indexes": [] if search is None else list(search.skipped.items()),
+            "stopped_indexes": [] if search is None else search.stopped(),
             "log": self.appendonly.stats(),
             "persistence": self.saving.figures(),
             "loading": self.loader.progress(),

@@ -24,10 +24,12 @@ def search(figures: Figures) -> Fields:
     """
     parts = defaultdict(list)
     skipped: dict[bytes, bytes] = {}
+    stopped: set[bytes] = set()
     memory = 0
     for shard in filter(None, figures.shards):
         memory += shard.get("search_bytes", 0)
         skipped.update(shard.get("skipped_indexes", ()))
+        stopped.update(shard.get("stopped_indexes", ()))
         for name, *counts in shard.get("indexes", ()):
             parts[name].append(counts)
     lines: Fields = []
@@ -35,12 +37,12 @@ def search(figures: Figures) -> Fields:
     for number, name in enumerate(sorted(parts)):
         documents, size, failures, done = map(sum, zip(*parts[name], strict=True))
         progress = done / len(parts[name])
-        building += progress < 1
+        building += progress < 1 and name not in stopped
         line = (
             f"name={quote(name, safe=':')},docs={documents},memory={size},failures={failures},"
             f"percent_indexed={int(progress * 100)}"
         )
-        lines.append((f"search_index_{number}", line))
+        lines.append((f"search_index_{number}", line + ",out_of_memory=1" * (name in stopped)))
     for number, (name, reason) in enumerate(sorted(skipped.items())):
         line = f"name={quote(name, safe=':')},reason={quote(reason, safe=' ')}"
         lines.append((f"search_skipped_index_{number}", line))

@@ -117,6 +117,7 @@ cdef int run_with_context(Runner runner, const Call *call, Buffer *out) except -
 cdef enum:
     GUARD_DISK = 1 << 12        # beside Guard: the AOF is down to its reserved space
     GUARD_REQUESTS = 1 << 13    # a burst of request sampling is running
+    GUARD_INDEXING = 1 << 14    # the running command has added to a long search backlog
     LARGE_WRITE_BYTES = 64 << 10
 
 
@@ -154,6 +155,13 @@ cdef int sample_request(Runner runner, const Call *call) except -1:
 
 cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
     runner.guards = runner.guards & ~guard | (guard if on else 0)
+
+
+cdef int index_writes(Runner runner) except -1:
+    set_guard(runner, GUARD_INDEXING, False)
+    if runner.shard.store.hooks.keeper == NULL:     # otherwise they may still be rolled back
+        runner.context.search.index_writes()
+    return 0
 
 
 cdef double measured_ticks_per_ms = 0
@@ -237,6 +245,10 @@ cdef class Runner:
 
     def set_disk_full(self, bint is_full):
         set_guard(self, GUARD_DISK, is_full)
+
+    def request_indexing(self):
+        """Have the running command index the documents that it changes, before it ends."""
+        self.guards |= GUARD_INDEXING
 
     def may_allocate(self, size):
         """Whether maxmemory lets the running command add so many bytes. A replayed one may."""
@@ -478,6 +490,8 @@ cdef class Runner:
             effects_end(self.shard.store)
             if unlikely(self.guards & GUARD_LAST_USE):
                 self.note_use(call)
+            if unlikely(self.guards & GUARD_INDEXING) and self.depth == 0:
+                index_writes(self)
             if unlikely(self.guards & (GUARD_TRACKING | GUARD_PAUSED)):
                 self.shard.store.quiet = call.flags & RUN_QUIET != 0
                 if self.guards & GUARD_TRACKING:
@@ -517,6 +531,8 @@ cdef class Runner:
         """Whether a guard has refused a command, and answered it."""
         if self.guards == 0:
             return lacks_disk_space(self, call, out)
+        if unlikely(self.guards & GUARD_INDEXING) and self.depth == 0:
+            set_guard(self, GUARD_INDEXING, False)      # expiry has set it, and not this command
         if unlikely(call.cluster) and redirects(self, call, out):
             return True
         if self.guards & GUARD_SLOTS and call.keyed and (
@@ -749,13 +765,14 @@ cdef class Runner:
 
     def command_statistics(self):
         """{name: [calls, microseconds, rejected, failed]} of commands that ran here."""
+        cdef size_t id
         return {
-            command.name.lower(): [
-                self.calls[command.id],
-                int(self.command_ticks[command.id] * 1000 / self.ticks_per_ms),
-                self.rejected[command.id],
-                self.failed[command.id],
+            self.table.table.by_id[id].name.lower(): [
+                self.calls[id],
+                int(self.command_ticks[id] * 1000 / self.ticks_per_ms),
+                self.rejected[id],
+                self.failed[id],
             ]
-            for command in self.table.table
-            if self.calls[command.id] or self.rejected[command.id] or self.command_ticks[command.id]
+            for id in range(self.table.count)
+            if self.calls[id] or self.rejected[id] or self.command_ticks[id]
         }

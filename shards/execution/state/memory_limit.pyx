@@ -284,9 +284,13 @@ cdef class MemoryLimit:
         self.reserved = atomic_load(page_shard(page, index) + <int>PROCESS_LIMITED_MEMORY)
 
     def begin_replay(self):
-        """Count the present usage, or the predecessor's, until `loaded`."""
+        """Count the present usage, or the predecessor's, until the replay ends."""
         self.reserved = max(self.reserved, <int64_t>counted(self))
         self.is_loading = self.is_replaying = True
+
+    def end_replay(self):
+        """Count the actual usage again, while the search indexes are still to be built."""
+        self.is_replaying = False
 
     def loaded(self):
         """All data are there: nothing has to be kept free for them any more."""

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from protocol.errors import CommandError
-from protocol.modules import INDEX_NOT_READY
 from shards.modules.search.index.acl import readable_keys
 from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.schema.parser import quoted
@@ -111,12 +110,10 @@ def open_index(
     gate = ctx.runner.gate
     if gate is not None and SEARCH.cluster_queries != "LOCAL" and gate.refresh().view.is_shared():
         raise CommandError(ON_ONE_NODE)
-    follower = ctx.search.follower
-    if not follower.catch_up(index, 0):
+    if not ctx.search.follower.catch_up(index, 0) or index.stop is not None:
         # This is rare: workers normally delay queries until the index has been built.
         needs_pending = fields is None or not index.unready().isdisjoint(fields())
-        if not follower.catch_up(index, timeout(), needs_pending=needs_pending):
-            raise CommandError(INDEX_NOT_READY)
+        ctx.search.finish_build(index, timeout(), needs_pending=needs_pending)
     index.uses += 1
     return View(ctx, index, visible_documents(ctx, name, index))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from functools import reduce
 from operator import or_
 from time import monotonic
@@ -9,12 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.errors import CommandError
-from protocol.modules import field_bits, index_bits
+from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, field_bits, index_bits
 from shards.lane.effects import TO_AOF
 from shards.modules.search.index.access import is_at_shard_port
+from shards.modules.search.index.build_limit import BuildLimit
 from shards.modules.search.index.follower import Follower
 from shards.modules.search.index.idle import IdleTimes
-from shards.modules.search.index.index import Index
+from shards.modules.search.index.index import Index, Stop
+from shards.modules.search.index.scan import UNFINISHED
 from shards.modules.search.index.synonyms import Synonyms
 from shards.modules.search.schema.parser import (
     NAME_BYTES_MAX,
@@ -22,6 +25,7 @@ from shards.modules.search.schema.parser import (
     create_command,
     log_skipped,
     parse_create,
+    quoted,
 )
 from shards.modules.search.schema.serialized import expanded
 from shards.modules.search.schema.synonyms import parse_update
@@ -58,6 +62,10 @@ class Catalog:
         self.has_all_keys: Callable[[], bool] = lambda: True
         """Returns False while the shard loads its keys at startup, before it builds the indexes."""
         self.follower = Follower(ctx, lambda: self.on_work())
+        self.on_abandoned: Callable[[list[bytes], int], object] = lambda command, maxmemory: None
+        """Must have all shards call `abandon` with these arguments."""
+        self._limit = BuildLimit(ctx)
+        self._requested: set[Index] = set()  # being built for a command, and not rebuilt
         self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
         self._bytes = 0
@@ -82,6 +90,7 @@ class Catalog:
         index.is_partial = has_keys and definition.skips_initial_scan
         if index in self.follower.building():
             self._mask |= index_bits(definition.name)
+            self._note_request(index)
         self._changed([index])
 
     def _new_index(self, definition: Definition) -> Index:
@@ -100,7 +109,8 @@ class Catalog:
         if scans:
             index.pending |= added
             self.follower.rescan(index, is_backfill=keeps_documents and not index.is_partial)
-        index.is_partial = not scans
+            self._note_request(index)
+        index.is_partial = not (scans or index.is_abandoned)
         self._changed([index])
 
     def update_synonyms(self, index: Index, group: bytes, terms: list[bytes]) -> None:
@@ -239,6 +249,7 @@ class Catalog:
         self.follower.remove(index)
         self.idle_times.discard(index)
         self._working.discard(index)
+        self._requested.discard(index)
         self._bytes -= self._sizes.pop(index, 0)
 
     def _changed(self, indexes: Collection[Index]) -> None:
@@ -248,6 +259,89 @@ class Catalog:
             index.version += 1
         self._count_memory(indexes)
         self.on_work()
+
+    def index_writes(self) -> None:
+        """Called at the end of a command whose writes the background work cannot keep up with."""
+        if self.has_all_keys():
+            self.follower.index_writes()
+
+    # Builds that run out of memory
+
+    def _note_request(self, index: Index) -> None:
+        if self.has_all_keys():
+            self._requested.add(index)
+
+    def finish_build(self, index: Index, seconds: float, *, needs_pending: bool) -> None:
+        """Build what a query needs of an index, within `seconds`. Raises CommandError."""
+        until = monotonic() + seconds
+        while not self.follower.catch_up(
+            index, seconds, needs_pending=needs_pending, gives_up=self._oversized_build
+        ):
+            if (oversized := self._oversized_build()) is not None:
+                if self.follower.may_roll_back:
+                    raise CommandError(INDEX_STOPPED)
+                self._stop_oversized(oversized)
+            if (seconds := until - monotonic()) <= 0:
+                raise CommandError(INDEX_NOT_READY)
+        if index.is_abandoned or (index.stop is not None and needs_pending):
+            raise CommandError(INDEX_STOPPED)
+
+    def _oversized_build(self) -> Index | None:
+        """Return the newest build that must stop. The older indexes are more likely in use."""
+        if self.follower.touched:
+            self._count_memory(self.follower.touched)
+        builds = self.follower.full_builds()
+        self._requested.intersection_update(builds)
+        for index in reversed(self.indexes.values()) if builds else ():
+            if index in builds and self._limit.is_exceeded(
+                sum(index.fields[name].memory() for name in index.pending)
+                if builds[index]
+                else self._sizes[index],
+                is_rebuild=index not in self._requested,
+            ):
+                return index
+        return None
+
+    def _stop_oversized(self, index: Index) -> None:
+        self._stop(index, is_backfill=self.follower.full_builds()[index])
+        logging.getLogger("shardis").warning(
+            "Stopped building the search index %a: not enough memory. Queries that need it fail "
+            "until you raise maxmemory, or drop the index and create a smaller one",
+            quoted(index.definition.name).decode(errors="replace"),
+        )
+        if index.is_abandoned:
+            maximum = self._ctx.runner.memory_limit.maximum
+            self.on_abandoned(create_command(index.definition), maximum)
+
+    def _stop(self, index: Index, *, is_backfill: bool) -> None:
+        limit = self._ctx.runner.memory_limit
+        progress = min(self.follower.progress(index), UNFINISHED)
+        self.follower.stop_build(index, Stop(progress, limit.maximum, is_backfill))
+        self._changed([index])
+        limit.publish()
+
+    def abandon(self, command: list[bytes], maxmemory: int) -> None:
+        """Free this shard's part of the index that `command` creates, as another has given up."""
+        index = self.indexes.get(command[1])
+        if (
+            index is not None
+            and not (index.is_abandoned or self.follower.may_roll_back)
+            and create_command(index.definition) == command
+            and self._ctx.runner.memory_limit.maximum == maxmemory
+        ):
+            self._stop(index, is_backfill=False)
+
+    def resume_builds(self) -> None:
+        """Start the stopped builds over if maxmemory has been raised or removed since."""
+        maximum = self._ctx.runner.memory_limit.maximum
+        for index in self.indexes.values():
+            if index.stop is not None and 0 < index.stop.maxmemory < (maximum or float("inf")):
+                self.follower.rescan(index, is_backfill=index.stop.is_backfill)
+                self._note_request(index)
+                self._changed([index])
+
+    def stopped(self) -> list[bytes]:
+        return [name for name, index in self.indexes.items() if index.stop is not None]
 
     # Background work
 
@@ -272,6 +366,9 @@ class Catalog:
                     self._working.remove(index)
         self._count_memory(touched)
         touched.clear()
+        may_stop = not (self.follower.is_paused or self.follower.may_roll_back)
+        if may_stop and (oversized := self._oversized_build()) is not None:
+            self._stop_oversized(oversized)
         return has_more or bool(disposal or self._working.difference(self.follower.building()))
 
     @property
@@ -347,7 +444,7 @@ class Catalog:
                 len(index.ids) - len(index.masked | index.foreign),
                 self._reported(index),
                 index.failures,
-                self.progress(index),
+                self.progress(index) if index.stop is None else index.stop.progress,
             )
             for name, index in self.indexes.items()
         ]

@@ -34,10 +34,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
 
     from shards.lane.context import Context
-    from shards.modules.search.index.index import Index
+    from shards.modules.search.index.index import Index, Stop
 
 BACKLOG_KEYS_MAX: Final = knob("search-backlog-keys", 64, lowest=0)
-"""`run_slice` runs overtime while more changed keys than this remain, which throttles writers."""
+"""With more changed keys than this, a write does its own indexing, which throttles writers."""
+OVERTIME_SECONDS_MAX: Final = 0.015
+"""How much longer a slice may take for such a backlog, as when many keys expire."""
 QUERY_SWEEP_DOCUMENTS_MAX: Final = 16
 """A query first removes expired and hidden documents, if there are at most this many.
 
@@ -47,6 +49,8 @@ SEPARATE_SCANS_MAX: Final = 4
 """When more index builds than this start in quick succession, the rest share one keyspace scan."""
 BURST_GAP_SECONDS: Final = 0.1
 SHARED_SCAN_DELAY_SECONDS_MAX: Final = 2.0
+STEPS_PER_CHECK: Final = 64
+STOP_PAUSE_SECONDS: Final = 0.3
 EXPIRY_BYTES: Final = 200
 AT_ONCE: Final = -1  # a due time that means immediately
 ALL_SLOTS: Final = b"\1" * SLOTS
@@ -81,6 +85,8 @@ class Follower:
         self._keyspace = ctx.keyspace
         self._on_work = on_work
         self._changed = ChangedKeys(ctx.keyspace, on_work, self._save_key)
+        self._accept_backlog()
+        self._changed.on_backlog = ctx.runner.request_indexing
         self._checkpoint: Journal | None = None  # of a transaction that has the whole shard locked
         self._partial_before: list[Index] = []  # at the checkpoint
         self._indexes: set[Index] = set()
@@ -89,6 +95,7 @@ class Follower:
         self._stale_prefixes = 0  # prefixes of dropped indexes that are still watched
         self._scans: list[Scan] = []
         self._turn = 0
+        self._paused_until = 0.0
         self._burst_builds = 0
         self._burst_ends = 0.0
         self._shared: Scan | None = None  # delayed, so that more builds can join it
@@ -173,6 +180,10 @@ class Follower:
         usable.
         """
         self._omitted.clear()
+        if index.is_abandoned:
+            self._clear(index)  # a rollback may have left documents that were not updated since
+            is_backfill = False
+        index.stop = None
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
             # Keep scans of migrated slots: the new scan would miss keys that the migration deleted.
             if scan.is_full:
@@ -180,6 +191,32 @@ class Follower:
                 self._leave(scan, index)
         self._scan_all([index], is_backfill)
         self.builds_version += 1
+
+    def stop_build(self, index: Index, stop: Stop) -> None:
+        """Give up an index's build, and free what it has taken. `rescan` starts it over."""
+        for scan, is_backfill in list(self._builds.get(index, {}).items()):
+            if is_backfill or not stop.is_backfill:
+                self._leave(scan, index)
+        if stop.is_backfill:
+            self.disposal.add(index.clear_pending())
+        else:
+            self._clear(index)
+        index.stop, index.is_abandoned = stop, not stop.is_backfill
+        self._paused_until = monotonic() + STOP_PAUSE_SECONDS
+
+    def full_builds(self) -> dict[Index, bool]:
+        """Return the indexes whose keys are all being scanned, and whether that is a backfill."""
+        builds = self._builds.items()
+        return {index: scans[one] for index, scans in builds for one in scans if one.is_full}
+
+    @property
+    def may_roll_back(self) -> bool:
+        return self._checkpoint is not None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether background scans wait for all shards to free a build that was stopped."""
+        return monotonic() < self._paused_until
 
     def _scan_all(self, indexes: list[Index], is_backfill: bool = False) -> None:
         self._prepared.difference_update(indexes)  # a scan skips the slots that are not served
@@ -361,7 +398,7 @@ class Follower:
         self._hide_foreign(after)
 
     def _scan_slots(self, indexes: set[Index], slots: bytes, other_keys: list[bytes]) -> None:
-        if indexes:
+        if indexes := {index for index in indexes if not index.is_abandoned}:
             self._scans.append(scan := Scan(self._keyspace, list(indexes), slots))
             scan.page = other_keys
             for index in indexes:
@@ -438,14 +475,31 @@ class Follower:
             self._restart()
         while self._changed.keys:
             self._refresh_changed()
+        self._accept_backlog()
+
+    def _accept_backlog(self) -> None:
+        """Writers pay only for what they add to a backlog that is already long."""
+        self._changed.backlog_max = max(len(self._changed.keys), BACKLOG_KEYS_MAX + 1)
+
+    def index_writes(self) -> None:
+        """Index as many keys as were added to a long backlog since the last slice."""
+        changed = self._changed
+        while len(changed.keys) > changed.backlog_max and not changed.is_replaced:
+            self._refresh_changed()
 
     def catch_up(
-        self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
+        self,
+        index: Index,
+        seconds: float = float("inf"),
+        *,
+        needs_pending: bool = True,
+        gives_up: Callable[[], object] = bool,
     ) -> bool:
         """Bring an index up to date for a query. Return False if that takes more than `seconds`.
 
         Recent writes are always indexed, and do not count towards that limit. Pass
         `needs_pending=False` if the query reads none of the fields that FT.ALTER is still indexing.
+        A scan calls `gives_up` now and then, and a true result acts like the timeout.
         """
         now_ms = self._keyspace.now_ms
         if self._changed.keys or self._changed.is_replaced:
@@ -457,7 +511,7 @@ class Follower:
             if not self._expire_fields(until, at_least=1):
                 return False
             for scan, is_backfill in list(self._builds.get(index, {}).items()):
-                if (needs_pending or not is_backfill) and not self._run_scan(scan, until):
+                if (needs_pending or not is_backfill) and not self._run_scan(scan, until, gives_up):
                     return False
         if self._sweep_after_ms < now_ms:
             expired = index.deadlines.expired(now_ms, QUERY_SWEEP_DOCUMENTS_MAX + 1)
@@ -479,8 +533,9 @@ class Follower:
         queued = len(self._expiries.by_key)
         while changed:
             self._refresh_changed()
-            if len(changed) <= BACKLOG_KEYS_MAX and monotonic() > until:
+            if monotonic() > until + OVERTIME_SECONDS_MAX * (len(changed) > BACKLOG_KEYS_MAX):
                 break
+        self._accept_backlog()
         has_more = bool(changed)
         # Each step below gets its own time budget, or steady writes would starve it.
         if self._expiries.by_key or self.lagging:
@@ -495,7 +550,8 @@ class Follower:
         has_more |= bool(self.imported)
         if self._shared and monotonic() >= min(self._burst_ends, self._shared_starts_by):
             self._shared = None
-        if scans := [scan for scan in self._scans if scan is not self._shared]:
+        scans = [scan for scan in self._scans if scan is not self._shared]
+        if scans and not self.is_paused:
             self._turn = (self._turn + 1) % len(scans)
             is_done = self._run_scan(scans[self._turn], monotonic() + seconds)
             has_more |= not is_done or len(scans) > 1
@@ -509,7 +565,8 @@ class Follower:
 
         During a build, this scans the whole keyspace.
         """
-        if self.catch_up(index, float("inf") if index.is_partial else 0):
+        seconds = float("inf") if index.is_partial else 0
+        if self.catch_up(index, seconds) and not index.is_abandoned:
             return [index.keys[doc_id] for doc_id in index.visible(self._keyspace.now_ms)]
         pages = matching_keys(self._keyspace, index.definition.prefixes, self._ctx.own_slots)
         return [key for _, keys in pages for key in keys if self._is_accepted(index, key)]
@@ -550,12 +607,16 @@ class Follower:
             journal.cleared[index] = copy(index)
         index.clear()
 
-    def _run_scan(self, scan: Scan, until: float) -> bool:
+    def _run_scan(self, scan: Scan, until: float, gives_up: Callable[[], object] = bool) -> bool:
         """Index more keys of a keyspace scan, and return whether the scan is complete.
 
-        Stop at the monotonic time `until`.
+        Stop at the monotonic time `until`, or if `gives_up()` is true.
         """
+        steps = 0
         while monotonic() < until:
+            steps += 1
+            if steps % STEPS_PER_CHECK == 0 and gives_up():
+                break
             if scan.page:
                 if self._checkpoint is not None:
                     self._save_key(scan.page[-1])
@@ -696,6 +757,8 @@ class Follower:
             only = None
         is_document = False
         for index in covering if only is None else covering & only:
+            if index.is_abandoned:
+                continue
             self.touched.add(index)
             index.version += 1
             if expiry is None:

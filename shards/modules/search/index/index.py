@@ -6,7 +6,7 @@ import marshal
 import sys
 import time
 from array import array
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 from pyroaring import BitMap
@@ -40,6 +40,14 @@ def fingerprint(values: list[Any]) -> int:
     return hash(marshal.dumps(values, 2)) or 1
 
 
+class Stop(NamedTuple):
+    """Describes a build that has run out of memory."""
+
+    progress: float
+    maxmemory: int
+    is_backfill: bool  # only the fields that FT.ALTER has added are incomplete
+
+
 class Index:
     """One search index on one shard: its documents and the indexes of their fields.
 
@@ -71,6 +79,9 @@ class Index:
         self.pending: set[bytes] = set()
         """Attributes that FT.ALTER has added, and that are not indexed for all documents yet."""
         self._doomed = BitMap()  # documents whose value for a pending attribute is invalid
+        self.stop: Stop | None = None
+        self.is_abandoned = False
+        """Whether its whole build was stopped, so that it is empty and ignores writes."""
         self.is_partial = False
         """Whether SKIPINITIALSCAN has left out keys or values that a scan would add."""
         self.live = BitMap()
@@ -108,6 +119,7 @@ class Index:
         """Return a function that restores the present schema, synonyms and failure counts."""
         definition, synonyms, length = self.definition, self.synonyms, len(self.synonyms)
         state = self.is_partial, set(self.pending), self.failures, dict(self.failed)
+        stop = self.stop, self.is_abandoned
 
         def restore() -> None:
             while len(self._columns) > len(definition.fields):
@@ -116,6 +128,7 @@ class Index:
             self.extend(definition)
             self.synonyms = synonyms.as_of(length)
             self.is_partial, self.pending, self.failures, self.failed = state
+            self.stop, self.is_abandoned = stop
 
         return restore
 
@@ -235,6 +248,18 @@ class Index:
         self.pending.clear()
         self.masked |= self._doomed
         self._doomed.clear()
+
+    def clear_pending(self) -> list[FieldIndex]:
+        """Empty the fields that FT.ALTER is still indexing, and return their former contents."""
+        contents = []
+        for at, (declared, field, present, _) in enumerate(self._columns):
+            if declared.name in self.pending:
+                contents.append(field)
+                present.clear()
+                empty = self.fields[declared.name] = create_field_index(declared, self.definition)
+                self._columns[at] = declared, empty, present, array("q", [ABSENT]) * len(self.keys)
+        self.match_cache = MatchCache()
+        return contents
 
     def discard(self, key: bytes, now_ms: int, *, is_one_of_many: bool) -> None:
         """Remove a key's document from query results, by deleting it now or hiding it until later.

@@ -67,7 +67,8 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
             "counts": dict(counts),
             "terms": terms,
             "uses": index.uses,
-            "progress": ctx.search.progress(index),
+            "progress": ctx.search.progress(index) if index.stop is None else index.stop.progress,
+            "is_stopped": index.stop is not None,
             "failed": failed,
         }
     )
@@ -87,6 +88,8 @@ def merge(descriptions: list[bytes]) -> bytes:
     inverted = sum(counts[kind] for kind in ("TAG", "NUMERIC", "GEO", "TEXT"))
     progress = sum(part["progress"] for part in parts) / len(parts)
     errors = describe_errors(parts, None)
+    is_stopped = any(part["is_stopped"] for part in parts)
+    status = "OOM failure" if is_stopped else "OK"
     info = {
         "index_name": definition.name,
         "index_options": [flag for flag, name in INDEX_FLAGS.items() if getattr(definition, name)],
@@ -113,7 +116,7 @@ def merge(descriptions: list[bytes]) -> bytes:
         "offset_bits_per_record_avg": 0.0,
         "hash_indexing_failures": errors["indexing failures"],
         "total_indexing_time": 0.0,
-        "indexing": int(progress < 1),
+        "indexing": int(progress < 1 and not is_stopped),
         "percent_indexed": progress,
         "number_of_uses": max(part["uses"] for part in parts),
         "cleaning": 0,
@@ -123,7 +126,7 @@ def merge(descriptions: list[bytes]) -> bytes:
         ),
         **({} if definition.stopwords is None else {"stopwords_list": [*definition.stopwords]}),
         "dialect_stats": {f"dialect_{dialect}": 0 for dialect in range(1, 5)},
-        "Index Errors": {**errors, "background indexing status": "OK"},
+        "Index Errors": {**errors, "background indexing status": status},
         "field statistics": [
             {
                 "identifier": field.identifier,

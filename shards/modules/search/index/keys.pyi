@@ -6,6 +6,8 @@ from shards.keyspace.keyspace import Keyspace
 @final
 class ChangedKeys:
     retimed: set[bytes]  # the subset of `keys` whose only change is to their TTL
+    backlog_max: int
+    on_backlog: Callable[[], object] | None  # called for a change that leaves more keys than that
     is_armed: bool  # if set, the next changed key calls `on_change` and clears this flag
     @property
     def keys(self) -> set[bytes]: ...

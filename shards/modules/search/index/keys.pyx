@@ -68,6 +68,8 @@ cdef void note(void *owner, const Key *key, bint only_ttl) noexcept with gil:
             changed.retimed.discard(name)
         changed.keys.add(name)
         changed.wake()
+        if changed.on_backlog is not None and len(changed.keys) > changed.backlog_max:
+            changed.on_backlog()
 
 
 @cython.final
@@ -85,6 +87,8 @@ cdef class ChangedKeys:
     cdef readonly set keys
     cdef readonly set retimed   # those of them of which only the TTL has changed
     cdef public bint is_armed
+    cdef public Py_ssize_t backlog_max
+    cdef public object on_backlog   # called for a change that leaves more keys than that; or None
 
     def __cinit__(self, Keyspace keyspace not None, on_change, on_tentative):
         self.keyspace = keyspace

@@ -5,6 +5,9 @@ New vectors reuse the storage and graph nodes of deleted ones.
 
 from __future__ import annotations
 
+import os
+from functools import cached_property
+
 import numpy as np
 from pyroaring import BitMap
 from usearch.compiled import Index, MetricKind, MetricSignature, ScalarKind
@@ -21,6 +24,8 @@ WIDTH_COST = 16  # one more candidate costs about as much as scanning this many 
 LOOKUPS_PER_REUSE = 3
 NODE_OVERHEAD_BYTES = 88
 GRAPH_OVERHEAD_BYTES = 64 << 10  # USearch allocates about this much for its first few nodes
+CONTEXT_BYTES = 256
+CPUS = os.cpu_count() or 1
 
 METRICS = {"L2": MetricKind.L2sq, "IP": MetricKind.IP, "COSINE": MetricKind.Cos}
 SCALARS = {
@@ -54,7 +59,14 @@ class Graph:
         self._rewritten = BitMap()  # rows reused since `repair_next` last visited them
         self._scalar = SCALARS[params.type]
         self._node_bytes = NODE_OVERHEAD_BYTES + 8 * params.m
-        self._index = Index(
+        # USearch keeps a buffer of one vector, and a search context, for each CPU of the machine.
+        self._fixed_bytes = GRAPH_OVERHEAD_BYTES + CPUS * (space.blob_bytes + CONTEXT_BYTES)
+
+    @cached_property
+    def _index(self) -> Index:
+        """Created on first use, so that a small index does not pay for it."""
+        params = self.rows.space.params
+        return Index(
             ndim=params.dim,
             dtype=self._scalar,
             metric_kind=METRICS[params.metric],
@@ -75,7 +87,7 @@ class Graph:
 
         A vector that is still queued for insertion counts as if it already had its node.
         """
-        nodes = 0 if self.is_small else GRAPH_OVERHEAD_BYTES + self.rows.count * self._node_bytes
+        nodes = 0 if self.is_small else self._fixed_bytes + self.rows.count * self._node_bytes
         return self.rows.memory() + nodes
 
     def add(self, document: int, blobs: list[bytes]) -> None:

@@ -66,8 +66,8 @@ class Rows:
 
     def memory(self) -> int:
         """Bytes in use. O(1)."""
-        mapped = max(self.count * self.space.blob_bytes, len(self._pages) * mmap.PAGESIZE)
-        return mapped + self.count * ROW_OVERHEAD_BYTES
+        touched = -(-self.count * self.space.blob_bytes // mmap.PAGESIZE)
+        return max(touched, len(self._pages)) * mmap.PAGESIZE + self.count * ROW_OVERHEAD_BYTES
 
     def add(self, document: int, blobs: list[bytes]) -> None:
         """Store a document's vectors. Amortized O(their size)."""

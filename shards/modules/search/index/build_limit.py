@@ -1,0 +1,43 @@
+"""Decides when an index build must stop, before it fills maxmemory or the container."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from actors.system import container
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+HEADROOM_SHARE: Final = 0.02
+"""A new build leaves this share of maxmemory free, so that writes succeed throughout."""
+REBUILD_EXCESS_SHARE: Final = 0.1
+"""A rebuild may pass maxmemory by this share, because its index may have only just fitted."""
+TRIVIAL_SHARE: Final = 0.005
+TRIVIAL_BYTES_MAX: Final = 1 << 20
+"""A build below both sizes is never stopped, as that would free next to nothing."""
+READING_BYTES: Final = 2 << 20
+"""The growth of a shard's indexes between two readings of the container's free memory."""
+
+
+class BuildLimit:
+    def __init__(self, ctx: Context) -> None:
+        self._limit = ctx.runner.memory_limit
+        self._read_at = 0  # the size of the indexes when the container last had room
+
+    def is_exceeded(self, size: int, *, is_rebuild: bool) -> bool:
+        """Whether to stop a build that has taken `size` bytes on this shard.
+
+        Memory that the eviction policy can free counts as available.
+        """
+        limit, maximum = self._limit, self._limit.maximum
+        if size < min(maximum * TRIVIAL_SHARE or TRIVIAL_BYTES_MAX, TRIVIAL_BYTES_MAX):
+            return False
+        needed = maximum * (-REBUILD_EXCESS_SHARE if is_rebuild else HEADROOM_SHARE)
+        if maximum and limit.room() < needed and limit.room_after_eviction() < needed:
+            return True
+        if abs(limit.search_bytes - self._read_at) >= READING_BYTES:
+            if container.spare_memory() < 0:
+                return True
+            self._read_at = limit.search_bytes
+        return False

@@ -1,0 +1,94 @@
+"""An index build stops at maxmemory, says so, and never answers from what it has built so far."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from shardctl.common.client import Client, Target
+from shardctl.diagnosis.doctor import examine
+from tests.support import replicas
+from tests.support.migrations import run
+from tests.support.patience import until
+from tests.support.replicas import OK, call
+from tests.support.search import CREATE, index_info, search
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+DOCUMENTS = 2000
+LARGE = "FT.CREATE large PREFIX 1 doc: SCHEMA words TAG"
+STOPPED = b"-OOM The index is incomplete"
+
+
+@pytest.fixture(params=[1, 3], ids=["one-shard", "three-shards"])
+def server(request, own_server):
+    """A server at 75% of maxmemory, whose small index `docs` fits."""
+    server = own_server(shards=request.param, workers=1, extra=("--appendonly", "yes"))
+    run(server, CREATE)
+    with server.client(60) as client:
+        client.pipeline(
+            ("HSET", f"doc:{n}", "n", n, "words", ",".join(f"w{n}x{i}" for i in range(100)))
+            for n in range(DOCUMENTS)
+        )
+    assert len(search(server)) == DOCUMENTS
+    call(server, "CONFIG", "SET", "maxmemory", used(server) * 4 // 3)
+    return server
+
+
+def used(server) -> int:
+    return int(replicas.info(server, "memory")["used_memory"])
+
+
+def query(server, index, text="*") -> bytes:
+    return call(server, "FT.SEARCH", index, text, "TIMEOUT", 60_000)
+
+
+def test_a_build_stops_and_starts_over_with_more_memory(server):
+    before = used(server)
+    run(server, LARGE)
+    assert query(server, "large").startswith(STOPPED)
+    assert call(server, "FT.AGGREGATE", "large", "*", "TIMEOUT", 60_000).startswith(STOPPED)
+    until(lambda: used(server) < before * 1.05)
+    assert call(server, "HSET", "doc:new", "words", "late") == b":1\r\n"
+    info = index_info(server, "large")
+    assert (int(info["indexing"]), info["Index Errors"][-1]) == (0, b"OOM failure")
+    assert float(info["percent_indexed"]) < 1
+    until(lambda: "Stopped building the search index 'large'" in server.log())
+    with Client(Target("127.0.0.1", server.port)) as client:
+        assert any("'large' ran out of memory" in one.what for one in examine(client)[1])
+
+    assert call(server, "CONFIG", "SET", "maxmemory", "1gb") == OK
+    assert len(search(server, index="large")) == DOCUMENTS + 1
+    assert index_info(server, "large")["Index Errors"][-1] == b"OK"
+
+
+def test_a_query_that_finishes_the_build_itself_stops_it_too(server):
+    block = ["MULTI", LARGE, "FT.SEARCH large * TIMEOUT 0", "EXEC"]
+    with server.client(60) as client:
+        assert STOPPED in client.pipeline(map(str.split, block))[-1]
+    run(server, "FT.DROPINDEX large DD")
+    assert call(server, "DBSIZE") == b":0\r\n"
+
+
+def test_a_field_that_does_not_fit_leaves_the_others_usable(server):
+    run(server, "FT.ALTER docs SCHEMA ADD words TAG")
+    assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
+    assert search(server, "@n:[7 7]") == {b"doc:7"}
+    assert call(server, "CONFIG", "SET", "maxmemory", 0) == OK
+    assert search(server, "@words:{w7x7}") == {b"doc:7"}
+
+
+def test_a_restart_and_a_replica_still_load(server, own_server):
+    run(server, LARGE)
+    assert query(server, "large").startswith(STOPPED)
+    limit = "--maxmemory", replicas.info(server, "memory")["maxmemory"]
+    server.configuration = replace(server.configuration, extra=server.configuration.extra + limit)
+    replicas.restart(server)
+    assert len(search(server)) == DOCUMENTS
+    assert query(server, "large").startswith(STOPPED)
+    until(lambda: call(server, "SET", "a", 1) == OK)
+    replica = own_server(shards=1, workers=1, extra=("--maxmemory", "4mb"))
+    replicas.follow(replica, server)
+    until(lambda: not query(replica, "large").startswith(b"-LOADING"))
+    assert len(search(replica, index="large")) == DOCUMENTS
