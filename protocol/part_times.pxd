@@ -1,4 +1,4 @@
-"""How long a shard has spent executing a part of a worker's own run, without any waiting.
+"""How long a shard has spent executing a part of a run, without any waiting.
 
 Unless the part has PART_BULK, its `bulk` is that time. Its bytes end with a SlowCommand for each
 command of an EXEC that may matter to the slow log, and `reserved` is their number.

@@ -6,6 +6,7 @@ It is one run of each server, so take the least of several before believing a st
 from __future__ import annotations
 
 import multiprocessing
+import random
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -21,6 +22,8 @@ from bench.macro.throughput import table
 KEYS: Final = 3_000_000
 ITEMS: Final = 500  # per request
 NUMBER: Final = "@@@@@"  # stands for the number of a request
+PIPELINE: Final = 1000  # commands
+KEYS_PER_PIPELINE: Final = 300_000
 SCRIPT_LIMIT_MS: Final = 100
 
 
@@ -51,6 +54,15 @@ class Client:
         for number in range(count // ITEMS):
             self.socket.sendall(request.replace(NUMBER.encode(), b"%05d" % number))
             self.read()
+
+    def pipeline(self, commands: Iterable[Sequence[object]]) -> None:
+        requests = [encode([str(word).encode() for word in words]) for words in commands]
+        self.socket.sendall(b"".join(requests))
+        for _ in requests:
+            self.read()
+
+    def knows(self, command: str) -> bool:
+        return self("COMMAND", "LIST", "FILTERBY", "PATTERN", command) != b"*0\r\n"
 
     def await_persistence(self) -> None:
         jobs = b"rdb_bgsave_in_progress", b"aof_rewrite_in_progress", b"aof_rewrite_scheduled"
@@ -108,6 +120,34 @@ def events(call: Client, keys: int) -> Iterator[str]:
     call("FLUSHALL")
     time.sleep(2)
     yield "FLUSHALL"
+    yield from bulk_loads(call, max(keys // KEYS_PER_PIPELINE, 1))
+
+
+def bulk_loads(call: Client, pipelines: int) -> Iterator[str]:
+    """Send pipelines of commands that are small but slow, as `events` does."""
+    draw = random.Random(1)
+    batches = [range(n * PIPELINE, (n + 1) * PIPELINE) for n in range(pipelines)]
+    call.pipeline(["RPUSH", f"list:{n}", *draw.sample(range(10**6), 2000)] for n in range(16))
+    for batch in batches:
+        call.pipeline(["SORT", f"list:{n % 16}", "LIMIT", 1000, 1] for n in batch)
+    yield "pipelines of SORT"
+    if call.knows("VADD"):
+        for batch in batches:
+            call.pipeline(
+                ["VADD", "vectors", "VALUES", 128, *draw.choices(range(-99, 99), k=128), n]
+                for n in batch
+            )
+        yield "pipelines of VADD"
+    if call.knows("FT.CREATE"):
+        call("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "text", "TEXT", "n", "NUMERIC")
+        yield "the first FT.CREATE"  # which imports the search module
+        words = [f"word{n}" for n in range(50_000)]
+        for batch in batches:
+            call.pipeline(
+                ["HSET", f"doc:{n}", "n", n, "text", " ".join(draw.choices(words, k=80))]
+                for n in batch
+            )
+        yield "pipelines of indexed HSET"
 
 
 def measure(server: Server, options: Options) -> dict[str, float]:

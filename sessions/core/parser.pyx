@@ -33,10 +33,22 @@ from sessions.core.multi cimport host_command, queue_command
 from sessions.core.session cimport DispatcherBase, Session
 from sessions.core.state cimport (
     ATTENTION_AUTH, ATTENTION_CACHING, ATTENTION_CLIENT, ATTENTION_FEED, ATTENTION_MULTI,
-    ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, HOLD, STATE_BARRIER, STATE_CLOSING, TAKEN, WAIT,
+    ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, HOLD, STATE_BARRIER, STATE_CLOSING, STATE_THROTTLED,
+    TAKEN, WAIT,
 )
 
+cdef extern from "<time.h>":
+    const int CLOCK_MONOTONIC_COARSE
+    const int CLOCK_THREAD_CPUTIME_ID
+
+cdef struct Turn:               # one call of `consume`
+    uint32_t commands
+    int64_t tick_ns             # the coarse clock at the last check
+    int64_t began_ns            # CPU time when that first advanced
+
 cdef enum:
+    TURN_NS = 10_000_000        # then other clients are served
+    COMMANDS_PER_CHECK = 4
     HUGE_WRITE_BYTES = 2 << 20      # smaller ones fit in the space that each AOF has reserved
     GATHERED_MIN = 4            # scripts, by the size of the first one
 
@@ -90,6 +102,26 @@ cdef bint may_reach_itself(DispatcherBase dispatcher, const CommandSpec *spec, c
                             data + length, n - length)
 
 
+cdef inline bint is_turn_over(Turn *turn) noexcept:
+    """For commands that run in this process, as at a shard port. CPU time costs a system call."""
+    turn.commands += 1
+    if turn.commands % <uint32_t>COMMANDS_PER_CHECK:
+        return False
+    cdef int64_t before_ns = turn.tick_ns
+    turn.tick_ns = clock_ns(CLOCK_MONOTONIC_COARSE)
+    if likely(before_ns == turn.tick_ns or before_ns == 0):
+        return False
+    cdef int64_t used_ns = clock_ns(CLOCK_THREAD_CPUTIME_ID)
+    turn.began_ns = turn.began_ns or used_ns
+    return used_ns - turn.began_ns > TURN_NS
+
+
+def _take_turn(Session session):
+    session.state &= ~STATE_THROTTLED
+    session.resume()
+    session.dispatcher.host.schedule_flush()
+
+
 cdef int consume(Session session, const char *data, size_t n, size_t *consumed) except -1:
     """Parse and dispatch commands until the input ends or the session has to wait."""
     cdef DispatcherBase dispatcher = session.dispatcher
@@ -104,6 +136,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
     cdef int32_t id = session.last_command
     cdef int admission, submitted
     cdef bint gated = dispatcher.gate is not None and session.id != 0
+    cdef Turn turn = Turn(0, 0, 0)
     session.wanted = 0
     dispatcher.limits.unauthenticated = session.attention & ATTENTION_AUTH
     if unlikely(session.attention & ATTENTION_SCRIPT) and ring_is_empty(&session.ring):
@@ -253,6 +286,9 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
         position += dispatcher.scan.length
         if unlikely(session.attention):
             session._command_ended()
+        if unlikely(is_turn_over(&turn)) and position < n and session.fd >= 0 and not session.state:
+            session.state |= STATE_THROTTLED
+            dispatcher.host.loop.call_soon(_take_turn, session)
     dispatcher.finish(session)
     if unlikely(session.attention & ATTENTION_FEED):
         dispatcher.feed.retract()       # of the command at which it has stopped

@@ -189,7 +189,8 @@ cdef class ClientState:
                 self.rules.table.specs[self.last_command].flags & FLAG_BLOCKING)
         if self.attention & ATTENTION_SCRIPT and ring_count(&self.ring):
             return True
-        return bool(self.state & (STATE_BARRIER | STATE_PAUSED) and not self.state & STATE_CLOSING
+        return bool(self.state & (STATE_BARRIER | STATE_PAUSED | STATE_THROTTLED)
+                    and not self.state & STATE_CLOSING
                     and (input_size(&self.input) or self.attention & ATTENTION_MULTI))
 
     @property

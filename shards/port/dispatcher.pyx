@@ -55,6 +55,7 @@ cdef enum:
     ARGS_KEEP = 8192            # a larger pool is given back
     INDEXES_FIRST = 64
     OUTPUT_CHECK_BYTES = 65536  # of replies in a row: then the client's limit is looked at
+    SLOW_PER_MS = 32            # a command is slow if fewer of its calls fit, on average
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
@@ -65,6 +66,14 @@ cdef uint8_t PLACE_ADMIN = Place.ADMIN.value
 cdef uint8_t PLACE_HOST = Place.HOST.value
 cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of previous errors."
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
+
+
+cdef inline bint may_be_slow(Runner runner, const CommandSpec *spec) noexcept:
+    """Such a command ends its window, so that the parser can end the client's turn after it."""
+    return spec.flags & FLAG_SCRIPT != 0 or (
+        runner.command_ticks[spec.id] * <uint64_t>SLOW_PER_MS
+        >= runner.calls[spec.id] * <uint64_t>runner.ticks_per_ms)
 
 
 cdef bint is_option(const char *raw, const Span *span, const char *name) noexcept:
@@ -471,7 +480,7 @@ cdef class LocalDispatcher(Dispatcher):
             args[i].length = spans[i].length
         self.args_used += argc
         self.count += 1
-        if unlikely(self.count == WINDOW or blocks):
+        if unlikely(self.count == WINDOW or blocks or may_be_slow(self.executor.runner, spec)):
             self._run(session)
         return TAKEN
 

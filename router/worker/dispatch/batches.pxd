@@ -13,6 +13,7 @@ from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader
 from protocol.resp cimport Limits
 from router.worker.dispatch.group_commit cimport GroupCommit
+from router.worker.dispatch.pacing cimport Pacer
 from router.worker.dispatch.shard_set cimport ShardSet, shard_add
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport STATE_BARRIER, Session
@@ -50,6 +51,7 @@ cdef class Batches(Dispatcher):
     cdef public dict open_slots         # migrating slot -> its target shard; None: there is none
     cdef public bint strict_order       # pipeline-order strict: one shard after the other
     cdef public uint64_t shard_bytes_max    # with more under way to a shard, its clients wait
+    cdef public Pacer pacer             # None: only bytes limit what a client has in flight
     cdef uint32_t order                 # of the next run
     cdef bint coupled                   # the batches share a transaction, so all of them form one round
     cdef size_t batched_bytes           # of all runs in the batches

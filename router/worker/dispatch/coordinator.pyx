@@ -921,6 +921,8 @@ cdef class Coordination:
         if reads_values(self.policy) and self.error is None and not self.is_long:
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
+        if self.batches.pacer is not None:
+            self.batches.pacer.spend(session.slot, self.executed_ns)
         session.complete_pending(self.sequence)
         return self.advance()
 

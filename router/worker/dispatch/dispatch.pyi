@@ -6,6 +6,7 @@ from actors.ipc.rounds import Rounds
 from persistence.commit.journal import Journal
 from protocol.table import NativeTable
 from router.worker.dispatch.coordinator import Coordinator
+from router.worker.dispatch.pacing import Pacer
 from sessions.core.dispatcher import Dispatcher
 
 class WorkerDispatcher(Dispatcher):
@@ -16,6 +17,7 @@ class WorkerDispatcher(Dispatcher):
     read_bytes_min: int  # a shard's replies are acknowledged each time this many bytes are read
     clock: Callable[[], int] | None  # nanoseconds; None uses the system clock
     open_slots: dict[int, int] | None  # migrating slot -> importing shard; None if there are none
+    pacer: Pacer | None
     journal: Journal | None
     strict_order: bool  # pipeline-order strict
     def __init__(self, table: NativeTable, shard_count: int) -> None: ...

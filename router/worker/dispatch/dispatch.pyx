@@ -6,6 +6,7 @@ Invariants, and where they are kept:
 - A client's messages are published in order: one shard at a time has them in flight (routing).
 - Lock requests keep the global order, so they never use the bulk link (state).
 - Bytes in flight are bounded per client (session) and per shard (batches).
+- So is a client's shard time in flight (pacing).
 - Messages from a dead shard process are ignored: the epoch (receiving).
 """
 
@@ -18,12 +19,14 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from actors.ipc.mailbox cimport Link
 from actors.ipc.move_targets cimport clear_row
 from actors.ipc.rounds cimport Rounds
+from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
     CANCEL_ENDED, MESSAGE_TURN, RUN_LOCKS, RUN_WAIT, TURN_END, TURN_PAUSE, CommandHeader,
     TurnHeader,
 )
 from protocol.native cimport unlikely
 from protocol.native_knobs cimport exceeds
+from protocol.resp cimport Span
 from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
@@ -56,6 +59,37 @@ cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relativ
 cdef uint32_t FLAGS_MAY_STOP = F.BLOCKING | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_WRITES = F.WRITE | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
+cdef uint32_t FLAG_FAST = F.FAST
+cdef uint32_t FLAGS_READS = F.READONLY | F.NO_MANDATORY_KEYS
+
+
+cdef inline bint is_paced(WorkerState worker, Session session) noexcept:
+    return not worker.single and worker.pacer is not None and session.pinned < 0
+
+
+cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
+    """Stop a client whose window is full, until all its requests are answered."""
+    if worker.run_shard < 0 and ring_is_empty(&session.ring):
+        worker.pacer.begin(session.slot, session.id, worker.now_ms)
+    elif unlikely(worker.pacer.is_full(session.slot)):
+        session.sent_bulk = True    # nothing follows the open run, so its shard may defer it
+        worker.finish(session)
+        await_replies(session)
+        return True
+    return False
+
+
+cdef inline void charge(WorkerState worker, Session session, const CommandSpec *spec,
+                        uint32_t variant) noexcept:
+    worker.pacer.charge(session.slot, spec.id + variant, not spec.flags & FLAG_FAST and (
+        spec.flags & FLAGS_READS != 0 or spec.strategy == CROSS_COMPUTE))
+
+
+cdef inline uint32_t script_code(WorkerState worker, const char *raw) noexcept:
+    """A cheap hash of the scanned script's text, digest or name."""
+    cdef const Span *name = &worker.scan.spans[1]
+    return name.length + <uint8_t>raw[name.offset] + 3 * <uint8_t>raw[
+        name.offset + name.length // 2]
 
 
 cdef class WorkerDispatcher(WorkerState):
@@ -113,6 +147,10 @@ cdef class WorkerDispatcher(WorkerState):
 
     cdef int submit(self, Session session, const CommandSpec *spec, const char *raw,
                     size_t length) except -1:
+        if is_paced(self, session):
+            if awaits_window(self, session):
+                return WAIT
+            charge(self, session, spec, script_code(self, raw) if spec.flags & FLAG_SCRIPT else 0)
         if unlikely(some_move_is_blocked(self)) and guard_command(self, session, spec, raw):
             return WAIT
         cdef CommandHeader *header = &self.headers[self.run_count]
@@ -201,6 +239,12 @@ cdef class WorkerDispatcher(WorkerState):
 
     cdef int submit_exec(self, Session session, const char *raw) except -1:
         cdef size_t unparsed = session.unparsed
+        cdef uint32_t i
+        if is_paced(self, session):
+            if awaits_window(self, session):
+                return WAIT
+            for i in range(session.waiting.count):
+                charge(self, session, &self.table.specs[session.waiting.header(i).id], 0)
         if unlikely(some_move_is_blocked(self)) and guard_exec(self, session):
             return WAIT
         session.unparsed = unparsed

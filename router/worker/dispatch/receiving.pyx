@@ -42,6 +42,8 @@ from sessions.push.tracking cimport Trackers
 # From one link. Then the replies are written out, while they are still in the CPU's cache.
 cdef Knob RECEIVED_BYTES_MAX = knob("received-bytes", 512 << 10, lowest=256)
 
+cdef size_t WEIGHED_BYTES_MIN = 64 << 10    # of replies to one client
+
 logger = logging.getLogger("shardis")
 
 
@@ -239,6 +241,15 @@ cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) ex
     return 0
 
 
+cdef int weigh_reply(Session session, size_t size) except -1:
+    """Apply maxmemory-clients as replies arrive, also to those that are out of order."""
+    session.unchecked += size
+    if session.unchecked >= WEIGHED_BYTES_MIN and session.id:
+        session.unchecked = 0
+        session.weigh()
+    return 0
+
+
 cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHeader *part,
                     const char *data) except -1:
     cdef ShardState *state = &worker.shards[shard]
@@ -261,6 +272,8 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
         executed_of(worker, session.slot)[0] += executed_ns(part)
         if unlikely(slow_count(part)):
             worker.slow_commands[session.slot] = slow_commands(part, data)
+    elif not worker.single and worker.pacer is not None:
+        worker.pacer.spend(session.slot, executed_ns(part))
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
             worker.host.note_slow_client(session)
@@ -272,6 +285,8 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
             output = NULL if session.state & STATE_CLOSED else session.output_for(part.sequence)
             append_block(worker, session.slot, output, shard, part.bulk)
             pending.writes = True   # a reply that has begun can't become an error any more
+    if unlikely(worker.client_limit):
+        weigh_reply(session, WEIGHED_BYTES_MIN if part.flags & PART_BULK else part.bytes)
     pending.commands -= part.commands
     if likely(part.status == PART_DONE):
         state.bytes_in_flight -= pending.bytes
@@ -313,6 +328,7 @@ cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_
 cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
     cdef Message message
     cdef Block *block
+    cdef Session session
     worker.shards[shard].bulk_due = False
     while link.receive(&message):
         worker.shards[shard].bulk_received += 1
@@ -337,5 +353,8 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
         elif unlikely(worker.slots[block.slot] == NULL):
             worker.coordinator.take_block(block.slot, shard)
         else:
-            (<Session>worker.slots[block.slot]).mark_dirty()
+            session = <Session>worker.slots[block.slot]
+            session.mark_dirty()
+            if unlikely(worker.client_limit):
+                weigh_reply(session, block.size)
     return 0

@@ -59,8 +59,8 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
     if (
         shard < 0 or spec.renamed or not may_pipeline(session)
         or session.run_flags & RUN_REPLY_OFF or exceeds(length, BULK_BYTES)
-        or worker.open_slots is not None
-        or worker.strict_order or session.sent_bulk or not worker.shards[shard].up
+        or worker.open_slots is not None or (session.sent_bulk and not worker.single)
+        or worker.strict_order or not worker.shards[shard].up
         or (worker.script_backoff and in_backoff(worker, session))
     ):
         return True

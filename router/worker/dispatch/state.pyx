@@ -172,6 +172,10 @@ cdef class WorkerState(Batches):
             state.bytes_in_flight += size
         if not ring_is_empty(&session.ring):
             self._couple(session, shard)
+        if self.single and self.pacer is not None and session.pinned < 0 and (
+                (count > 1 and not flags & RUN_ATOMIC) or not ring_is_empty(&session.ring)):
+            run.flags |= RUN_WAIT       # the only shard may defer any pipeline
+            session.sent_bulk = True
         if unlikely(session.attention & ATTENTION_SCRIPT):
             run.round = session.round
         if unlikely(flags & RUN_ATOMIC and session.watched is not None):

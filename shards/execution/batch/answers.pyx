@@ -212,7 +212,7 @@ cdef int send_served(Answers answers) except -1:
     return 0
 
 
-# Execution times of a worker's own runs
+# Execution times
 
 cdef inline void note_time(Answers answers, uint64_t elapsed) noexcept:
     cdef Runner runner = answers.runner
@@ -620,7 +620,8 @@ cdef class Answers(Answerer):
             part.flags |= PART_ELSEWHERE
         self.part_slow = False
         part.reserved[0] = part.reserved[1] = 0
-        if unlikely(self.part_ticks) and status == PART_DONE:
+        if self.part_ticks and (
+                status == PART_DONE or not (has_bulk or self.run.flags & RUN_INTERNAL)):
             add_times(self, &part)
         memcpy(self.out.data + self.part_at, &part, sizeof(PartHeader))
         self.parts += 1
@@ -712,6 +713,8 @@ cdef class Answers(Answerer):
         ran = self.runner.run_one(call, &self.out)
         if unlikely(call.flags & RUN_INTERNAL):
             note_time(self, self.runner.begun - begun)
+        else:
+            self.part_ticks += self.runner.begun - begun
         self.part_commands += self.counted
         if unlikely(ran):
             self.part_slow |= ran & RAN_SLOW != 0   # whose it was, the worker knows

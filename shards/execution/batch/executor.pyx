@@ -381,6 +381,8 @@ cdef class Executor:
                 self.inbox.horizon = self.inbox.rounds.latest() + 1
             total = self._serve()
             if unlikely(len(self.parked.deferred) > 0):
+                self.answers.outgoing.end()     # the replies so far need not wait for a slice
+                self.answers.outgoing.begin()
                 skip_admitted(self)
                 self.parked.run_deferred()
             if unlikely(len(self.locks.granted) > 0):

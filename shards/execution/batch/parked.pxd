@@ -9,7 +9,8 @@ Every command of a parked run queues on its keys at once, so nothing admitted la
 A bulk run cannot do that, so its worker sends the client's next commands to no other shard.
 
 A command runs at the time of its position (actors/ipc/timeline), however long it was parked. A slow
-pipeline whose clock a later request has stopped is *deferred*: the rest takes a new position.
+pipeline is *deferred* after a time slice, or sooner if a later request has stopped its clock: the
+rest takes a new position, behind other clients.
 See docs/decisions/one-clock.md.
 
 Without tickets, no command is checked for locks. With some, its slot's counter usually shows that a
@@ -34,6 +35,7 @@ from shards.keyspace.keyspace cimport Key, Keyspace, Store
 cdef enum:
     WRITES = 1                  # protocol.commands.F.WRITE, which parked.pyx holds it against
     STOPPED_MS_MAX = 5          # a pipeline may run this long while its clock stands still
+    SLICE_MS = 10               # and this long otherwise
 
 cdef class ParkedRuns:
     cdef Answers answers
@@ -77,8 +79,15 @@ cdef inline bint is_pinned(const RunHeader *run) noexcept:
 
 
 cdef inline bint should_defer(ParkedRuns parked, const RunHeader *run) except -1:
-    return (may_defer(run) and is_clock_stopped(parked.runner)
-            and parked.runner.system_ms() - parked.started_ms > STOPPED_MS_MAX)
+    if not may_defer(run):
+        return False
+    if is_clock_stopped(parked.runner):
+        return parked.runner.system_ms() - parked.started_ms > STOPPED_MS_MAX
+    if likely(parked.runner.begun < parked.runner.next_ms_ticks     # so `now_ms` is current
+              and parked.store.now_ms - parked.started_ms <= SLICE_MS):
+        return False
+    return (parked.runner.timeline is not None and parked.started_ms != 0
+            and parked.runner.system_ms() - parked.started_ms > SLICE_MS)
 
 
 cdef inline bint is_untouched(ParkedRuns parked, const CommandSpec *spec, const Key *key):
