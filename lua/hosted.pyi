@@ -5,6 +5,7 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
 from actors.ipc.rounds import Rounds
 from lua.debugger import Debugger
+from lua.memory_watch import MemoryWatch
 from protocol.table import NativeTable
 from sessions.acl.accounts import Accounts
 from sessions.acl.denials import Denial
@@ -15,6 +16,7 @@ class HostedScripts:
     """A Lua interpreter that runs one script at a time, suspending it while a command runs."""
 
     busy_ms: int  # busy-reply-threshold
+    memory: MemoryWatch | None
     limit_ms: int  # script-time-limit
     owner: object  # rolls back a script that is stopped
     @property

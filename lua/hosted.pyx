@@ -124,6 +124,7 @@ cdef class HostedScripts(Caller):
             self.interpreter = (
                 self.functions.interpreter if how & EVALUATE_FUNCTION else self.scripts.interpreter)
             save_state(self.interpreter, &self.state)
+            self.begin_checks()
             if self.limit_ms:
                 self.deadline_ns = clock_ns(CLOCK_MONOTONIC) + self.limit_ms * 1_000_000
         self.interpreter.log = self._hold_line

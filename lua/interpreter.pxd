@@ -66,6 +66,14 @@ cdef class Caller:
     cdef public int64_t limit_ms        # script-time-limit; 0: none
     cdef int64_t deadline_ns            # CLOCK_MONOTONIC, for the running script; 0: none
     cdef readonly bytes stop_error      # or None
+    cdef public object memory           # a lua.memory_watch.MemoryWatch; or None
+    cdef int64_t checked_ns             # CLOCK_MONOTONIC_COARSE, at the start or the last check
+    cdef bint is_watched                # `memory` has begun to measure the running script
+    cdef void begin_checks(self) noexcept
+    # Whether the coarse clock has advanced since, so that `interrupt` should be called.
+    cdef bint is_check_due(self) noexcept
+    # Why the running script must be stopped for the memory that it holds; or None.
+    cdef bytes check_memory(self)
     cdef bint is_overdue(self, Machine *machine) noexcept
     # At the deadline: how much longer the script may run, because it has waited for others.
     cdef int64_t grace_ns(self) noexcept

@@ -83,6 +83,7 @@ cdef enum:
     SPARE_BYTES_KEPT = 2 << 20      # of all that are kept: garbage is freed all at once
     HOOK_INSTRUCTIONS = 100000      # between two calls of Caller.interrupt
     DEADLINE_INSTRUCTIONS = 200     # between two checks of a deadline; each return checks it too
+    LARGE_GROWTH_BYTES = 4096       # of one allocation
     LUA_MASKRET = 2
     LUA_HOOKCOUNT = 3               # in lua_Debug.event
     SCRIPT_CAN_ROLL_BACK = 8        # beside page.ScriptState
@@ -111,6 +112,8 @@ cdef int64_t LOAD_NS_MAX = 500_000_000          # of a library's code, in proces
 cdef double INTEGER_MAX = 4611686018427387904.0     # half of the int64 range
 
 cdef bytes NO_MEMORY = b"-" + OUT_OF_MEMORY
+cdef bytes TIME_ADVICE = (
+    b" To let it finish, raise the limit with CONFIG SET, or send SCRIPT NO-LIMIT ON first.")
 cdef bytes VALKEY = VALKEY_VERSION.encode()
 cdef int VALKEY_NUMBER = version_number(VALKEY_VERSION)
 
@@ -217,6 +220,8 @@ cdef void *allocate(void *owner, void *data, size_t before, size_t size) noexcep
     if unlikely(wanted > had and m.used + wanted - had > m.bytes_max):
         m.exhausted = True
         return NULL
+    if unlikely(wanted > had + LARGE_GROWTH_BYTES) and m.running and m.debugger == NULL:
+        check_soon(m)
     # What becomes small is given back by `free_small`.
     fresh = realloc(data, max(wanted, <size_t>SPARE_BYTES_MAX))
     if likely(fresh != NULL):
@@ -224,6 +229,12 @@ cdef void *allocate(void *owner, void *data, size_t before, size_t size) noexcep
         if unlikely(is_stack):
             stack_mark(fresh, size)[0] = <uint64_t><size_t>fresh ^ size ^ STACK_MARK
     return fresh
+
+
+cdef void check_soon(Machine *m) noexcept with gil:
+    """A few instructions can allocate a lot, so do not wait for the hook's next regular call."""
+    if (<Interpreter>m.owner).caller.is_check_due():
+        lua_sethook(m.state, hook, LUA_MASKCOUNT, 1)
 
 
 cdef int panic(lua_State *L) noexcept:
@@ -258,8 +269,8 @@ cdef bint is_interrupt_due(Interpreter interpreter) noexcept:
     if interpreter.instructions >= HOOK_INSTRUCTIONS:
         interpreter.instructions = 0
         return True
-    return interpreter.caller.deadline_ns and (
-        clock_ns(CLOCK_MONOTONIC) >= interpreter.caller.deadline_ns)
+    return interpreter.caller.is_check_due() or (
+        0 < interpreter.caller.deadline_ns <= clock_ns(CLOCK_MONOTONIC))
 
 
 cdef void install_hook(lua_State *L, int step) noexcept:
@@ -1066,9 +1077,9 @@ cdef bytes script_title(Machine *m):
     return (b"Script " if m.flags & SCRIPT_EVAL else b"Function ") + <bytes>m.name
 
 
-cdef bint stop(Caller caller, Machine *m, bytes cause) noexcept:
-    caller.stop_error = b"ERR %b %b and was rolled back. Nothing was changed." % (
-        script_title(m), cause)
+cdef bint stop(Caller caller, Machine *m, bytes cause, bytes advice=b"") noexcept:
+    caller.stop_error = b"ERR %b %b and was rolled back. Nothing was changed.%b" % (
+        script_title(m), cause, advice)
     return True
 
 
@@ -1174,9 +1185,31 @@ cdef class Caller:
         machine.flags |= SCRIPT_KILLED
         return True
 
+    cdef void begin_checks(self) noexcept:
+        self.checked_ns = clock_ns(CLOCK_MONOTONIC_COARSE)
+        self.is_watched = False
+
+    cdef bint is_check_due(self) noexcept:
+        return self.memory is not None and clock_ns(CLOCK_MONOTONIC_COARSE) != self.checked_ns
+
+    cdef bytes check_memory(self):
+        if not self.is_check_due():
+            return None
+        self.checked_ns = clock_ns(CLOCK_MONOTONIC_COARSE)
+        if self.obstacle() is not None:
+            return None
+        if self.is_watched:
+            return self.memory.check()
+        self.is_watched = True
+        self.memory.begin(is_limited=self.deadline_ns != 0)
+        return None
+
     cdef bint is_overdue(self, Machine *machine) noexcept:
-        """Stop a script that has exceeded script-time-limit, if it can be rolled back."""
+        """Stop a script that takes too much memory or time, if it can be rolled back."""
         cdef int64_t grace_ns
+        reason = self.check_memory()
+        if reason is not None:
+            return stop(self, machine, b"used too much memory", b" " + reason)
         if self.deadline_ns == 0 or clock_ns(CLOCK_MONOTONIC) < self.deadline_ns:
             return False
         grace_ns = self.grace_ns()
@@ -1187,7 +1220,7 @@ cdef class Caller:
         cause = b"exceeded script-time-limit (%d ms)" % self.limit_ms
         obstacle = self.obstacle()
         if obstacle is None:
-            return stop(self, machine, cause)
+            return stop(self, machine, cause, TIME_ADVICE)
         logger.warning("%s %s, but cannot be rolled back: %s.", script_title(machine).decode(),
                        cause.decode(), obstacle)
         return False

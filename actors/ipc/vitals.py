@@ -91,6 +91,10 @@ class Vitals:
         disk = self.disk_of(process)
         self._pid[process] = disk[DISK_IN_FLIGHT] = disk[DISK_BLOCKS_LOOP] = 0
 
+    def shard_pids(self, shards: int) -> list[int]:
+        """Return the PIDs of the first `shards` shards, with 0 for one that is down."""
+        return self._pid[FIRST_SHARD : FIRST_SHARD + shards].tolist()
+
     def is_running(self, process: int) -> bool:
         return self._pid[process] != 0
 

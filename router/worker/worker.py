@@ -31,6 +31,7 @@ from actors.system.failure import run_process
 from actors.system.process_stats import own_process_stats
 from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
+from lua.memory_watch import MemoryWatch
 from protocol.commands import Command
 from protocol.errors import STUCK
 from protocol.scan_pages import reset_scan_stats, scan_stats
@@ -45,6 +46,7 @@ from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.dispatch.expectation import Expectation
+from router.worker.dispatch.pacing import Pacer
 from router.worker.host import Host
 from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
@@ -66,6 +68,7 @@ from sessions.net.connections import Connections
 from sessions.net.fused_loop import FusedLoop, Unsupported
 from sessions.net.spinning import AUTOMATIC, Spinning, working_seconds
 from sessions.stats.slowlog import Monitor
+from shards.memory.heap import trim_memory
 from shards.modules.search.index.settings import SEARCH
 from shards.series_tables.link_windows import join_windows
 
@@ -75,6 +78,8 @@ IDLE_CRON_SECONDS = 0.5
 HEAP_BLOCK_BYTES_MAX = 8 << 20
 LINGER_NS = 1_000_000
 """How often to check on replies that are held back to be sent with the rest of their pipeline."""
+ROLLBACK_SECONDS = 0.05
+"""By then, a script that was stopped has usually freed what it held in this worker."""
 SHUTDOWN_POLL_SECONDS = 0.002
 LEAVE_POLL_SECONDS = 0.05
 LEAVE_GRACE_SECONDS = 1.0
@@ -112,6 +117,7 @@ class Worker(Host):
         self.boot = boot
         if boot.index != REPLICATOR:
             join_windows(boot.index)
+            dispatcher.pacer = Pacer()
         self.reactor.unread = UnreadInput(boot.rounds)
         self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
         self.dispatcher.journal = boot.journal
@@ -267,6 +273,13 @@ class Worker(Host):
     def new_interpreter(self) -> HostedScripts:
         scripts = super().new_interpreter()
         scripts.join(self.boot.page, self.boot.notes, self.boot.index)
+        page, vitals = self.boot.page, self.boot.health.vitals
+        scripts.memory = MemoryWatch(
+            page,
+            self.settings,
+            lambda: [os.getpid(), *vitals.shard_pids(page.shards)],
+            partial(self.loop.call_later, ROLLBACK_SECONDS, trim_memory),
+        )
         return scripts
 
     def _reconnect(self, shard: int, epoch: int, turn: int) -> None:

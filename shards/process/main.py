@@ -19,6 +19,7 @@ from actors.ipc.messages import is_a
 from actors.ipc.vitals import FIRST_SHARD
 from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
+from lua.memory_watch import MemoryWatch
 from lua.runaways import Runaways
 from persistence.files import layout
 from persistence.files.disk_watch import watch_disk
@@ -115,6 +116,9 @@ class ShardProcess:
         self.scripts.runaways = Runaways(self.loop.call_soon)
         self.sampling = Sampling(self.loop, self.runner)
         self.values = dict(config)  # the values of all directives
+        self.scripts.memory = MemoryWatch(
+            boot.page, self.values, lambda: [os.getpid()], partial(self.loop.call_soon, trim_memory)
+        )
         self.appendonly = AppendOnly(
             self.runner,
             self.values,
@@ -144,6 +148,7 @@ class ShardProcess:
         )
         self.indexing = Indexing(self.loop, self.executor, boot.page, boot.index)
         self.indexing.on_idle_indexes = partial(self.router.notify, {"op": "idle-indexes"})
+        self.indexing.on_abandoned = self.router.notify
         self.saving.libraries = partial(current_definitions, context)
         self.flush_gate = FlushGate(
             boot,
@@ -394,6 +399,8 @@ class ShardProcess:
                 return True
             case "load-scripts":  # SCRIPT LOAD or FLUSH, shared across a sentinel group
                 return self._load_scripts(message["texts"], flush=message["flush"])
+            case "abandon-index":
+                self.indexing.abandon(message)
             case "purge":
                 trim_memory()
             case "users":

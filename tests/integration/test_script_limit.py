@@ -28,6 +28,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 OK = b"+OK\r\n"
 LIMIT_MS = 30
+ADVICE = " To let it finish, raise the limit with CONFIG SET, or send SCRIPT NO-LIMIT ON first."
 FOREVER = " while true do end"
 WRITE = "for _, key in ipairs(#KEYS > 0 and KEYS or ARGV) do redis.call('RPUSH', key, 'x') end "
 SPIN = (
@@ -62,7 +63,9 @@ def client(server: Shardis) -> Iterator[RespClient]:
 
 def stopped(script: str, cause: str = f"exceeded script-time-limit ({LIMIT_MS} ms)") -> bytes:
     name = hashlib.sha1(script.encode()).hexdigest()
-    return f"-ERR Script {name} {cause} and was rolled back. Nothing was changed.\r\n".encode()
+    advice = ADVICE if "script-time-limit" in cause else ""
+    error = f"-ERR Script {name} {cause} and was rolled back. Nothing was changed.{advice}\r\n"
+    return error.encode()
 
 
 def cpu_loop(seconds: float) -> str:

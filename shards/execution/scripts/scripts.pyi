@@ -3,6 +3,7 @@ from typing import Any, final
 
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
+from lua.memory_watch import MemoryWatch
 from lua.runaways import Runaways
 from sessions.acl.accounts import Accounts
 from shards.execution.batch.executor import Executor
@@ -15,6 +16,7 @@ class ShardScripts:
     """Runs a shard's Lua scripts and functions."""
 
     busy_ms: int  # busy-reply-threshold
+    memory: MemoryWatch | None
     limit_ms: int  # script-time-limit
     runaways: Runaways | None
     undo_bytes_max: int  # a script with a larger undo log cannot be stopped

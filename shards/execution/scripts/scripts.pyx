@@ -171,6 +171,7 @@ cdef class ShardScripts(Caller):
     cdef Attempt attempt                # the speculative execution that it is part of; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
     cdef ScriptStats stats
+    cdef size_t lua_bytes               # as last reported
     cdef object held                    # the running script's HeldLog, or None
     cdef object hold_line               # `_hold_line`, bound once
     cdef dict speculated                # Traces by transaction id, oldest first
@@ -365,10 +366,7 @@ cdef class ShardScripts(Caller):
         if unlikely(self.is_undoable and not self.may_move) and (
                 self.runner.shard.store.kept.bytes > self.kept_before + self.undo_bytes_max):
             end_undo(self, f"its undo log has exceeded {self.undo_bytes_max} bytes")
-        if (unlikely(self.deadline_ns) and result != CALL_ENDS
-                and clock_ns(CLOCK_MONOTONIC) >= self.deadline_ns and self.interrupt(m)):
-            return CALL_ENDS
-        return result
+        return CALL_ENDS if result != CALL_ENDS and ends_after_call(self, m) else result
 
     cdef int _call(self, int32_t id) except -1:
         cdef Runner runner = self.runner
@@ -574,8 +572,10 @@ cdef class ShardScripts(Caller):
     def statistics(self):
         """For INFO: see router.stats.ShardStats."""
         libraries = self.functions.libraries.values()
+        if self.scripts.interpreter.machine.used != self.lua_bytes:
+            self.lua_bytes = self.scripts.interpreter.used      # this collects the garbage
         return {
-            "lua_bytes": self.scripts.interpreter.used,
+            "lua_bytes": self.lua_bytes,
             "scripts": len(self.scripts),
             "evicted_scripts": self.scripts.evicted,
             "script_bytes": self.scripts.bytes,
@@ -620,6 +620,7 @@ cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
     """Apply script-time-limit. An exempt script keeps its undo log, for SCRIPT KILL ROLLBACK."""
     cdef Store *store = scripts.runner.shard.store
     cdef int64_t limit_ms = scripts.limit_ms
+    scripts.begin_checks()
     scripts.is_undoable = scripts.may_move
     scripts.why_not_undoable = "it has no undo log"
     if likely(limit_ms == 0) or store.replaying:
@@ -630,6 +631,15 @@ cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
         if scripts.runaways is not None and scripts.runaways.stops:
             limit_ms = scripts.runaways.limit_ms(script_of(outer), limit_ms)
         scripts.deadline_ns = clock_ns(CLOCK_MONOTONIC) + limit_ms * 1_000_000
+
+
+cdef inline bint ends_after_call(ShardScripts scripts, Machine *m) noexcept:
+    if unlikely(0 < scripts.deadline_ns <= clock_ns(CLOCK_MONOTONIC)):
+        return scripts.interrupt(m)
+    if likely(not scripts.is_check_due()):
+        return False
+    # Slow calls are no reason to leave a batch: they would be slower from a worker.
+    return scripts.interrupt(m) if scripts.attempt is None else scripts.check_memory() is not None
 
 
 cdef inline int begin_undo(ShardScripts scripts) except -1:
@@ -657,6 +667,8 @@ cdef inline bint check_reversible(ShardScripts scripts, int32_t id) except -1:
 cdef bint is_too_slow_for_batch(ShardScripts scripts) noexcept:
     """Whether its worker should run it instead. Only that knows whether the time limit applies."""
     cdef int64_t patience_ms = scripts.busy_ms
+    if scripts.check_memory() is not None:
+        return True
     if scripts.deadline_ns:
         if clock_ns(CLOCK_MONOTONIC) >= scripts.deadline_ns:
             return True
