@@ -133,9 +133,11 @@ SOMETIMES = {
         "cluster_bus_pid": "The PID of its bus process.",
         "cluster_bus_restarts": "Restarts of that process.",
     },
+    "shards": {"shardis_series_rules": "1 if a time series has had a compaction rule."},
     "workers": {"replicator": "The process that produces or applies the replication stream."},
     "search": {
-        "search_index_N": "An index's `name`, `docs`, `memory`, `failures` and `percent_indexed`.",
+        "search_index_N": "An index's `name`, `docs`, `memory`, `failures` and `percent_indexed`, "
+        "and `out_of_memory=1` if its build was stopped.",
         "search_skipped_index_N": "The `name` of an index that was not loaded, and the `reason`.",
     },
     "crosskeys": {

@@ -411,7 +411,14 @@ def search_indexes(facts: Facts) -> Iterator[Finding]:
         )
     for index in parse_indexes(facts.info):
         name = index["name"]
-        if index["percent_indexed"] < 100:
+        if index.get("out_of_memory"):
+            yield wrong(
+                f"The build of the search index '{name}' ran out of memory at about "
+                f"{index['percent_indexed']}%, so queries that need it fail.",
+                "Raising maxmemory starts the build again. Otherwise drop the index with "
+                "FT.DROPINDEX, and create one with fewer fields or documents.",
+            )
+        elif index["percent_indexed"] < 100:
             yield risk(
                 f"The search index '{name}' is being built ({index['percent_indexed']}%).",
                 "Its queries wait or run slowly until the build finishes.",
@@ -461,8 +468,26 @@ def scripts(facts: Facts) -> Iterator[Finding]:
     if has_scripts and facts.settings.get("script-time-limit") == "0":
         yield risk(
             "Clients run scripts, and a runaway script would block the server indefinitely.",
-            "Set script-time-limit above your slowest script, and below busy-reply-threshold and "
-            "a fifth of any failover timeout.",
+            "Set script-time-limit far above your slowest script, for example to 60000. That "
+            "also lets SCRIPT KILL ROLLBACK stop a script sooner.",
+        )
+    if stopped := facts.count("stopped_scripts"):
+        yield risk(
+            f"Scripts were stopped and rolled back (stopped_scripts: {number(stopped)}).",
+            "The server log names them. A script that clears a backlog fails again on every "
+            "retry: raise script-time-limit until it has finished once.",
+        )
+
+
+def series_rules(facts: Facts) -> Iterator[Finding]:
+    is_split = len(facts.status.shards) > 1 and facts.info.get("cluster_member") != "server"
+    if is_split and facts.count("shardis_series_rules"):
+        yield risk(
+            "Time series have compaction rules on a server with several shards. A write that "
+            "closes a bucket costs 10 to over 100 times as much as on one shard.",
+            "Keep series and their rollups on a server with one shard ('shardctl shards 1'). A "
+            "hash tag alone does not help. Otherwise send samples by TS.MADD, or in pipelines "
+            "without MULTI and other commands.",
         )
 
 
@@ -625,6 +650,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     access,
     commands,
     scripts,
+    series_rules,
     machine,
 )
 

@@ -17,6 +17,7 @@ from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.slot_migration.mover import SlotMover
+from shards.series_tables.links import has_marks
 
 
 def cpu(figures: Figures, stats: ServerStats) -> Fields:
@@ -57,6 +58,7 @@ def shards(
     children = joined if figures.node is None else [supervisor.shards[figures.node]]
     found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
     fields: Fields = [("shards", len(found) if figures.node is None else len(joined))]
+    fields += [("shardis_series_rules", 1)] * has_marks()
     shape = {**reshaper.figures(), "move_problem": moves.problem}
     fields += [(f"shape_{name}", _as_one_value(str(value))) for name, value in shape.items()]
     for child, answer in found:
