@@ -31,7 +31,7 @@ class StatedLimit:
     """The `memory-limit` directive. It is set before the router forks, so children inherit it."""
 
     size: int = 0
-    usage: Callable[[], int] = int  # the whole server's resident memory; only the router knows it
+    usage: Callable[[], int] = int  # the whole server's resident memory
 
 
 STATED: Final = StatedLimit()

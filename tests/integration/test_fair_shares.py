@@ -148,6 +148,16 @@ def test_a_script_may_pass_maxmemory_but_not_by_far(server, step, keys):
         assert client.call("EVAL", script, len(keys), *keys, 200) == b"$-1\r\n"
 
 
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_script_is_stopped_before_the_container_is_full(own_server, shards):
+    limits = "--memory-limit", "400mb", "--maxmemory", "0", "--script-time-limit", "600000"
+    server = own_server(shards=shards, workers=1, extra=limits)
+    script = "for n = 1, 8000 do redis.call('RPUSH', KEYS[n % 2 + 1], ARGV[1]) end"
+    with server.client(60) as client:
+        assert b"about to run out" in client.call("EVAL", script, 2, "a", "b", b"x" * 50_000)
+        assert client.call("DBSIZE") == b":0\r\n"
+
+
 @pytest.mark.parametrize("flush", ["FLUSHDB", "FLUSHALL"])
 def test_a_flush_invalidates_caches_only_if_it_is_committed(server, flush):
     script = f"redis.call('SET', 'a', 2) redis.call('{flush}') "
