@@ -79,7 +79,7 @@ IDLE_CRON_SECONDS = 0.5
 HEAP_BLOCK_BYTES_MAX = 8 << 20
 LINGER_NS = 1_000_000
 """How often to check on replies that are held back to be sent with the rest of their pipeline."""
-ROLLBACK_SECONDS = 0.05
+ROLLBACK_SECONDS = 0.25
 """By then, a script that was stopped has usually freed what it held in this worker."""
 SHUTDOWN_POLL_SECONDS = 0.002
 LEAVE_POLL_SECONDS = 0.05
@@ -99,6 +99,11 @@ def keep_freed_buffers() -> None:
     # Freeing one large block makes glibc raise its mmap threshold to the block's size, and its trim
     # threshold to twice that; see mallopt(3).
     bytes(HEAP_BLOCK_BYTES_MAX)
+
+
+def _release_memory() -> None:
+    gc.collect()  # a stopped script's calls are part of a reference cycle
+    trim_memory()
 
 
 class Worker(Host):
@@ -280,7 +285,7 @@ class Worker(Host):
             page,
             self.settings,
             lambda: [os.getpid(), *vitals.shard_pids(page.shards)],
-            partial(self.loop.call_later, ROLLBACK_SECONDS, trim_memory),
+            partial(self.loop.call_later, ROLLBACK_SECONDS, _release_memory),
         )
         return scripts
 

@@ -316,6 +316,8 @@ cdef class Undo:
         self.log.rolling_back = False
         self._leave()
         state.commands, state.log.used, state.last_database = (0, 0, 0) if self.outer else self.mark
+        if state.commands == 0:
+            buffer_free(&state.log)     # a runaway script may have made it huge
         if self.outer:
             state.said = True
             end_command(store)
