@@ -233,7 +233,8 @@ cdef class Context:
 
     def flushed(self, bint everything=False):
         if self.tracking is not None:
-            self.tracking.flushed(0 if self.transaction is None else self.transaction.id)
+            self.tracking.flushed(0 if self.transaction is None else self.transaction.id,
+                                  self.scripts is not None and self.scripts.limit_ms > 0)
         if everything and self.on_flushall is not None and not self.keyspace.store.replaying:
             deferred = None
             if self.transaction is None and self.scripts is not None:

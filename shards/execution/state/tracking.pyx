@@ -363,14 +363,20 @@ cdef class Tracking:
         for key in leaving:
             tell_readers(&self.table, dict_hash(self.table.keys, key, len(key)), key, len(key), 0)
 
-    def flushed(self, uint64_t transaction=0):
-        """A database was emptied, which invalidates everything once it is committed."""
+    def flushed(self, uint64_t transaction=0, bint has_time_limit=False):
+        """A database was emptied, which invalidates everything once it is committed.
+
+        Without script-time-limit, a cross-shard transaction is hardly ever rolled back. It reports
+        at once, so that the invalidations of its later writes cannot overtake this one.
+        """
         if not is_tentative(self.table.store):
             invalidate_all(&self.table, self.table.current, transaction)
             return
         cdef TentativeTracking tentative = deferred_for(self.table.store, TentativeTracking)
         tentative.table, tentative.has_flushed = &self.table, True
         tentative.steps.append((None, 0, self.table.current, transaction))
+        if transaction and not has_time_limit:
+            tentative.commit()
 
     @property
     def figures(self):
