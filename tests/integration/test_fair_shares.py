@@ -121,7 +121,7 @@ def test_an_early_kill_is_obeyed_at_the_threshold(server, kind, keys):
         call = ("EVAL", loop) if kind == "SCRIPT" else ("FCALL", "spin")
         stuck.send(encode("PING") + encode(*call, len(keys), *keys))
         assert stuck.read_reply() == b"+PONG\r\n"
-        assert other.call(kind, "KILL") == OK
+        assert other.pipeline([(kind, "KILL"), ("DBSIZE",)]) == [OK, b":0\r\n"]
         assert b"killed by user" in stuck.read_reply()
         assert other.call("FUNCTION", "DELETE", "early") == OK
 

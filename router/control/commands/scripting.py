@@ -61,10 +61,8 @@ async def script_kill(call: Call, supervisor: Supervisor, config: Config) -> Non
     if options not in ([], [b"ROLLBACK"]):
         raise wrong_count(b"SCRIPT|KILL")
     await await_scripts(call, supervisor, config)
-    if options:
-        roll_back_scripts(supervisor)
-    else:
-        kill_scripts(supervisor, SCRIPT)
+    killed = roll_back_scripts(supervisor) if options else kill_scripts(supervisor, SCRIPT)
+    await await_end(supervisor, killed)
     call.reply.ok()
 
 
@@ -72,7 +70,7 @@ async def script_kill(call: Call, supervisor: Supervisor, config: Config) -> Non
 async def function_kill(call: Call, supervisor: Supervisor, config: Config) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
     await await_scripts(call, supervisor, config)
-    kill_scripts(supervisor, FUNCTION)
+    await await_end(supervisor, kill_scripts(supervisor, FUNCTION))
     call.reply.ok()
 
 
@@ -117,6 +115,15 @@ async def await_scripts(call: Call, supervisor: Supervisor, config: Config) -> N
         ended.cancel()
 
 
+async def await_end(supervisor: Supervisor, killed: list[Running]) -> None:
+    """Give killed scripts a moment to end, so that the caller's next command does not get BUSY."""
+    processes, until = {one.process for one in killed}, time.monotonic() + ASK_SECONDS_MAX
+    with command_waits():
+        while processes and time.monotonic() < until:
+            await asyncio.sleep(POLL_SECONDS)
+            processes &= {one.process for one in running(supervisor.plan.page)}
+
+
 async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[int, int]:
     """Return the library and function counts from a responsive shard, or the last known ones."""
     busy = {one.process for one in running(supervisor.plan.page)}
@@ -128,10 +135,10 @@ async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[i
     return stats.functions
 
 
-def kill_scripts(supervisor: Supervisor, kind: int) -> None:
+def kill_scripts(supervisor: Supervisor, kind: int) -> list[Running]:
     """Ask the busy scripts of `kind`, SCRIPT or FUNCTION, to stop if they have not written.
 
-    Raises CommandError if none can be killed.
+    Return those scripts. Raises CommandError if none can be killed.
     """
     busy = require_busy(supervisor)
     free = [one for one in busy if not one.state & HAS_WRITTEN]
@@ -143,9 +150,10 @@ def kill_scripts(supervisor: Supervisor, kind: int) -> None:
         raise CommandError(BUSY % (b"FUNCTION" if kind == SCRIPT else b"SCRIPT"))
     for one in wanted:
         one.kill(KILL)
+    return wanted
 
 
-def roll_back_scripts(supervisor: Supervisor) -> None:
+def roll_back_scripts(supervisor: Supervisor) -> list[Running]:
     """Ask all busy scripts and functions to stop if that leaves no writes. Raises CommandError."""
     busy = require_busy(supervisor)
     wanted = [one for one in busy if one.state & CAN_ROLL_BACK or not one.state & HAS_WRITTEN]
@@ -153,6 +161,7 @@ def roll_back_scripts(supervisor: Supervisor) -> None:
         raise CommandError(NO_ROLLBACK)
     for one in wanted:
         one.kill(KILL_ROLLBACK)
+    return wanted
 
 
 def require_busy(supervisor: Supervisor) -> list[Running]:
