@@ -108,7 +108,9 @@ def test_the_files_are_those_of_redis_server(tmp_path: Path) -> None:
     for name in ("ours", "theirs"):
         directory = tmp_path / name
         directory.mkdir()
-        server = ours(directory, *LOGGED) if name == "ours" else KeptOracle(directory, *LOGGED)
+        # With everysec, Redis postpones a write while an fsync is running, and the kill loses it.
+        synced = (*LOGGED, "--appendfsync", "always")
+        server = ours(directory, *LOGGED) if name == "ours" else KeptOracle(directory, *synced)
         with started(server), server.client() as client:
             client.call("SET", "a", "1")
             client.call("SELECT", "3")
