@@ -27,7 +27,7 @@ quick asan-unit: TESTERS = $(shell echo $$(($(JOBS) < 8 ? $(JOBS) : 8)))
 # The tests start hundreds of servers, and each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
 # A simulation's seed reproduces its run only if sets iterate in the same order.
-quick test test-safety test-extended test-distributed test-wheel asan-unit asan-server debug: export PYTHONHASHSEED = 0
+quick test test-long test-safety test-extended test-distributed test-wheel asan-unit asan-server debug: export PYTHONHASHSEED = 0
 
 PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__init__.py)))
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')
@@ -40,12 +40,13 @@ ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build probes serve man docs reference release image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
-.PHONY: extensions quick test-safety test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
+.PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 define HELP
 build             Compile the extensions, after installing what they need into .venv
 serve             Build, then run a server and its dashboard; options go into ARGS
-test              Run the main tests, or those in TESTS
+test              Run the main tests, in about five minutes, or those in TESTS
+test-long         Run the longer sweeps and simulations, which CI also runs on every change
 quick             Run the unit tests and short simulations, without a reference server
 test-safety       Run the tests against data loss: crashes, full disks, backups and failovers
 test-extended     Run the tests of tools, third-party libraries, the browser and operations
@@ -119,7 +120,8 @@ quick: $(PROBES) .stamps/test
 	    tests/integration/test_smoke.py tests/sim tests/unit $(ARGS)
 
 # Each test that is not slow is in exactly one of these suites.
-test: MARKERS = not (slow or distributed or extended)
+test: MARKERS = not (slow or distributed or extended or long)
+test-long: MARKERS = long and not (slow or distributed or extended)
 test-safety: MARKERS = safety and not slow
 test-extended: MARKERS = extended and not (slow or distributed or safety)
 test-distributed: MARKERS = distributed and not (slow or safety)
@@ -129,6 +131,9 @@ SELECT = -m "$(if $(filter tests,$(TESTS)),$(MARKERS),$(1))" $(TESTS) $(ARGS)
 
 test: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) $(call SELECT,not (slow or distributed))
+
+test-long: $(PROBES) .stamps/test oracles
+	@$(PY) -m pytest $(SHARED) $(call SELECT,$(MARKERS))
 
 test-extended: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) $(call SELECT,extended and not (slow or distributed))

@@ -17,7 +17,9 @@ from tests.meta.sources import ROOT
 
 @pytest.mark.parametrize(("options", "code"), [([], 0), (["--fail-on-skip", "-n1"], 1)])
 def test_a_missing_oracle_is_reported(options: list[str], code: int, tmp_path: Path) -> None:
-    (tmp_path / "test_one.py").write_text("def test_one(oracle): pass\n")
+    (tmp_path / "test_one.py").write_text(
+        "import pytest\ndef test_one(oracle): pass\ndef test_two(): pytest.skip('needs root')\n"
+    )
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--basetemp=temp", *options],
         cwd=tmp_path,
@@ -28,3 +30,4 @@ def test_a_missing_oracle_is_reported(options: list[str], code: int, tmp_path: P
     )
     assert done.returncode == code, done.stdout + done.stderr
     assert f"[1] {oracles.advice()}" in done.stdout
+    assert "SKIPPED [1] needs root" in done.stdout

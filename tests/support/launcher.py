@@ -8,7 +8,7 @@ in these cases:
 - The test is marked `fresh_interpreter` or `slow`.
 - The test changes an environment variable that is not in LATE_VARIABLES or VARIANT_VARIABLES.
 
-shardctl is forked likewise, but only in `make test` and `make test-safety`. The longer suites
+shardctl is forked likewise, but only in the suites that .ci/run runs. The longer suites
 execute it, which covers its lazy imports.
 """
 

@@ -1,4 +1,4 @@
-"""Report tests skipped for a missing tool. With --fail-on-skip, as in CI, they fail the run."""
+"""Report why tests were skipped. With --fail-on-skip, as in CI, a missing tool fails the run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ EXPECTED = {  # reasons that installing a tool cannot remove
 
 
 class Skips:
-    """A pytest plugin that counts unexpected skips by reason."""
+    """A pytest plugin that counts skips by reason."""
 
     def __init__(self, *, fail: bool) -> None:
         self.fail = fail
@@ -29,16 +29,15 @@ class Skips:
     def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:
         if report.skipped and isinstance(report.longrepr, tuple):  # an xfail has a traceback
             reason = report.longrepr[2].removeprefix("Skipped: ")
-            if reason not in EXPECTED:
-                self.reasons[reason] += 1
+            self.reasons[reason] += 1
 
     pytest_collectreport = pytest_runtest_logreport
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        if self.fail and self.reasons:
+        if self.fail and self.reasons.keys() - EXPECTED:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        label = "FAILED (--fail-on-skip)" if self.fail else "SKIPPED"
         for reason, count in self.reasons.most_common():
+            label = "FAILED (--fail-on-skip)" if self.fail and reason not in EXPECTED else "SKIPPED"
             terminalreporter.write_line(f"{label} [{count}] {reason}", yellow=True)

@@ -90,13 +90,60 @@ SAFETY = [
     "integration/replication/test_slow_links.py::test_one_write_*",
     *files("swarm", "swarm"),
 ]
+# What would take `make test` past five minutes on two cores. CI runs these on every change too.
+LONG = [
+    *files(
+        "differential",
+        """admin_blocks config migrate monitor newer_commands newer_data pipelined_calls
+        random_scripts shard_calls tracking vector_set_commands waiting""",
+    ),
+    *files(
+        "integration",
+        """address_space aof_loading appendonly blocked_acl broken_links cluster crashes
+        directory_ownership dump every_write manual message_order moving_in new_commands one_clock
+        output_limits polling pubsub regrouping released script_limit script_processes shared_state
+        startup_traps timeseries tools_follow_the_server transactions undated_writes
+        virtual_cores""",
+    ),
+    "integration/test_clients.py::test_redis_benchmark_*",
+    *files("integration/replication", "events"),
+    *files("integration/search", "indexes tenants waits"),
+    *files("meta", "launcher"),
+    *files(
+        "property",
+        "eviction_across_shards index_following moving_values snapshots stream_splitter vectors",
+    ),
+    *files("sentinel", "fenced_failover"),
+    *files(
+        "sim",
+        """complexity delegation fan_out held_keys isolation moving one_clock order pubsub replica
+        scripts simulation transactions waiting wakeup_order""",
+    ),
+]
+# Samples of long and extended files, which run in `make test` so that it reaches their areas.
+SAMPLES = [
+    "integration/test_appendonly.py::test_what_was_answered_is_there_after_a_kill*",
+    "integration/test_cluster.py::test_redis_py_*",
+    *(
+        f"integration/test_dashboard.py::test_{name}_*"
+        for name in ("without_signing_in", "a_frame_has", "slots_are_moved", "metrics_add_up")
+    ),
+    "integration/test_every_write.py::test_every_write_has_*",
+    "integration/test_manual.py::test_the_commands_work_as_shown[[]examples.md]",
+    "integration/test_manual.py::test_the_readmes_*",
+    "integration/test_message_order.py::test_every_pair_*[[]*-PUBLISH SPUBLISH]",
+    "integration/test_released.py::test_*_exist*",
+    "integration/test_released.py::test_released_data_loads[[]a2d881f3*",
+    "integration/test_tools_follow_the_server.py::test_a_directory_that_was_resized_*[[](1, 2, 3)]",
+]
+PATTERNS = {"extended": EXTENDED, "safety": SAFETY, "long": LONG}
 ORACLE_FIXTURES = frozenset({"oracle_server", "newer_oracle"})
 
 
 @functools.cache
 def may_contain(path: Path, marker: str) -> bool:
     """Whether a file can have tests with this marker, judged without importing it."""
-    if patterns := {"extended": EXTENDED, "safety": SAFETY}.get(marker):
+    if patterns := PATTERNS.get(marker):
         return any(path.match(pattern.partition("::")[0]) for pattern in patterns)
     return marker != "distributed" or "mark.distributed" in path.read_text()
 
@@ -116,17 +163,20 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    extended, safety = (
-        re.compile("|".join(map(fnmatch.translate, patterns))) for patterns in (EXTENDED, SAFETY)
+    extended, safety, long, sample = (
+        re.compile("|".join(map(fnmatch.translate, patterns)))
+        for patterns in (EXTENDED, SAFETY, LONG, SAMPLES)
     )
     for item in items:
         name = item.nodeid.removeprefix("tests/")
-        if extended.match(name):
+        if long.match(name) and not sample.match(name):
+            item.add_marker("long")
+        if extended.match(name) and not sample.match(name):
             item.add_marker("extended")
         if safety.match(name) and any(map(item.get_closest_marker, ("extended", "distributed"))):
             item.add_marker("safety")
         if not ORACLE_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
             item.add_marker("oracle")
-        for marker in ("extended", "distributed"):
+        for marker in ("extended", "distributed", "long"):
             if item.get_closest_marker(marker) and not may_contain(item.path, marker):
                 raise pytest.UsageError(f"make test-{marker} would not collect {item.nodeid}")
