@@ -73,6 +73,7 @@ def test_lazyfree_directives_choose_unlink(
 
 
 @pytest.mark.parametrize("diskless", ["no", "yes"])
+@pytest.mark.skipif(not oracles.tool("redis-cli"), reason="no redis-cli in PATH")
 def test_redis_cli_prints_the_stream(
     primary: Shardis, client: RespClient, diskless: str, tmp_path: Path
 ) -> None:
