@@ -116,9 +116,12 @@ LONG = [
     *files("sentinel", "fenced_failover"),
     *files(
         "sim",
-        """complexity delegation fan_out held_keys isolation moving one_clock order pubsub replica
-        scripts simulation transactions waiting wakeup_order""",
+        """complexity delegation fan_out held_keys isolation moving one_clock order regrouping replica
+        replica_operands roles scripts shared_state simulation stream transactions waiting
+        wakeup_order""",
     ),
+    "unit/persistence/files/test_merged_copy.py::test_a_killed_save_*",
+    "unit/persistence/rdb/test_newest_formats.py::test_all_readers_agree_*",
 ]
 # Samples of long and extended files, which run in `make test` so that it reaches their areas.
 SAMPLES = [
