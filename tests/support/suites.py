@@ -116,8 +116,8 @@ LONG = [
     *files("sentinel", "fenced_failover"),
     *files(
         "sim",
-        """complexity delegation fan_out held_keys isolation moving one_clock order regrouping replica
-        replica_operands roles scripts shared_state simulation stream transactions waiting
+        """complexity delegation fan_out held_keys isolation moving one_clock order regrouping
+        replica replica_operands roles scripts shared_state simulation stream transactions waiting
         wakeup_order""",
     ),
     "unit/persistence/files/test_merged_copy.py::test_a_killed_save_*",
