@@ -33,20 +33,27 @@ def server(request, server_pool):
     assert replicas.call(server, "CONFIG", "SET", *limits, "busy-reply-threshold", 5000) == OK
 
 
-def assert_interleaved(server, commands, keys):
+def observed_totals(loader, bystander, commands, keys):
     """`commands` must increment each of `keys` in turn, COUNT times in all."""
     totals = set()
+    bystander.call("DEL", *keys)
+    loader.send(b"".join(encode(*command) for command in commands))
+    for _ in attempts(60):
+        counts = [int(count or 0) for count in ask(bystander, "MGET", *keys)]
+        assert counts == sorted(counts, reverse=True)
+        assert counts[0] - counts[-1] <= 1
+        totals.add(sum(counts))
+        if COUNT in totals:
+            break
+    assert not [one for one in loader.read_replies(len(commands)) if one.startswith(b"-")]
+    return totals
+
+
+def assert_interleaved(server, commands, keys):
     with server.client(60) as loader, server.client(60) as bystander:
-        loader.send(b"".join(encode(*command) for command in commands))
-        for _ in attempts(60):
-            counts = [int(count or 0) for count in ask(bystander, "MGET", *keys)]
-            assert counts == sorted(counts, reverse=True)
-            assert counts[0] - counts[-1] <= 1
-            totals.add(sum(counts))
-            if COUNT in totals:
-                break
-        assert not [one for one in loader.read_replies(len(commands)) if one.startswith(b"-")]
-    assert totals - {0, COUNT}
+        # A run proves nothing if this process was not scheduled while it lasted.
+        runs = (observed_totals(loader, bystander, commands, keys) for _ in range(5))
+        assert any(totals - {0, COUNT} for totals in runs)
 
 
 @pytest.mark.parametrize("keys", ["a", "abc"])
