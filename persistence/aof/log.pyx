@@ -24,6 +24,7 @@ from actors.ipc.aof_board cimport AofBoard, store_release
 from persistence.aof.sequencer cimport append_seal, has_new_map, put_number, put_text
 from persistence.files.disk cimport Disk, file_calls, write_all
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
+from protocol.bundles cimport BUNDLE_BIT
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
 from protocol.native_knobs cimport Knob, at_least, knob
 from shards.keyspace.keyspace cimport Keyspace
@@ -112,7 +113,7 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
         selects = write_select(select, record.database)
     if unlikely(is_part):
         put_text(target, b"#TXN", 4)
-        put_number(target, c" ", record.transaction)
+        put_number(target, c" ", record.transaction & ~BUNDLE_BIT)
         if unlikely((<Log>owner).sequencer.board.may_roll_back):    # as older versions expect it
             put_number(target, c" ", participants)
             put_number(target, c" ", selects + record.length)

@@ -38,7 +38,7 @@ from persistence.aof.merge import Merge
 from persistence.aof.parts import LogError
 from persistence.aof.repair import Repair, apply_repairs, resume_repairs
 from persistence.aof.scanned import UNEXPECTED_END, ScannedLog
-from persistence.commit.debts import Debt
+from persistence.commit.debts import Debt, in_redo_order
 from persistence.files import layout
 from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, read_slot_map
 from protocol.slots import SLOTS
@@ -256,6 +256,8 @@ def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> No
         for shard, start, end in parts:
             if end > start:
                 plan.repairs[shard].blanks.append((number, start, end))
+    for repair in plan.repairs:
+        repair.redo = in_redo_order(repair.redo)
 
 
 def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: Merge) -> None:

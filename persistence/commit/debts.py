@@ -26,6 +26,9 @@ from actors.system.memory_file import memory_file
 
 NAME: Final = "shardis-debts"
 OWED, DISOWNED, DOUBTED, PAID = "owed", "disowned", "doubted", "paid"
+WAITING: Final = -1
+"""In place of a commit number: the shard will execute this bundle as soon as its keys are free."""
+POSITION_TAG: Final = b"#AT "
 
 
 class Debt(NamedTuple):
@@ -39,6 +42,26 @@ class Debt(NamedTuple):
     time_ms: int
     database: int
     commands: bytes
+
+    @property
+    def position(self) -> int:
+        """The order in which a shard must redo its debts.
+
+        Bundles commit without waiting for locks, so several can owe writes to one key. They are
+        ordered by their position. Any other transaction held its locks, and so comes first, with 0.
+        """
+        if not self.commands.startswith(POSITION_TAG):
+            return 0
+        return int(self.commands[len(POSITION_TAG) : self.commands.index(b"\r\n")])
+
+
+def position_line(position: int) -> bytes:
+    """Return the AOF comment with which the commands of a bundle's debt begin."""
+    return b"%b%d\r\n" % (POSITION_TAG, position)
+
+
+def in_redo_order(debts: Iterable[Debt]) -> list[Debt]:
+    return sorted(debts, key=lambda debt: debt.position)
 
 
 def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:

@@ -23,6 +23,7 @@ cdef class Journal:
     cdef uint64_t *sealed       # the head when the round now being numbered was complete; else 0
     cdef uint64_t stamped       # the head at the last `stamp`
     cdef char *ring
+    cdef size_t reserved        # bytes of entries that will be added without asking for room
     cdef readonly uint64_t size
 
     # Whether so many entries can be added, which have so many bytes together.

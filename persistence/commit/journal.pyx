@@ -56,7 +56,7 @@ cdef class Journal:
     cdef bint has_room(self, size_t bytes, uint32_t entries) noexcept:
         # Twice as much, as no entry goes over the end of the ring.
         cdef uint64_t used = self.head[0] - self.tail[0]
-        return 2 * (bytes + entries * 2 * sizeof(Entry)) <= self.size - used
+        return 2 * (self.reserved + bytes + entries * 2 * sizeof(Entry)) <= self.size - used
 
     cdef uint64_t add(self, int32_t shard, const char *data, size_t n) noexcept:
         cdef uint64_t at = self.head[0]
@@ -105,6 +105,11 @@ cdef class Journal:
         if not self.has_room(PyBytes_GET_SIZE(data), 1):
             return None
         return self.add(shard, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+
+    def entry(self, uint64_t at):
+        """The (shard, position, data) of an open entry. O(bytes)"""
+        cdef const Entry *entry = <const Entry *>(self.ring + (at & (self.size - 1)))
+        return entry.shard, entry.position, (<const char *>(entry + 1))[:entry.length]
 
     def take(self, int64_t last=0):
         """Remove and return the open entries. last: the position of the latest round. O(size)"""

@@ -178,6 +178,7 @@ cdef class Collector:
                 self._accept()
             if self.is_suspended:
                 return
+            self.merger.keeps_cursors = self._on_merge is not None
             data = self.merger.merge(limit, self._defers())
             self._check_progress()
         except (StreamBroken, OSError) as error:

@@ -16,6 +16,7 @@ class Merger:
     def add(self, ring: Ring) -> None:
         """Add a shard's ring buffer, which is then read until it is closed and empty."""
 
+    keeps_cursors: bool  # wait for all parts of a bundle, so that `cursors` has a result
     def merge(self, limit: int, defers: bool = False) -> bytes:
         """Return the next commands with stamps up to `limit`. O(bytes). Raises StreamBroken.
 

@@ -11,7 +11,10 @@ Contract
 3. A write that is declared to run on every shard, such as FLUSHALL, is in every part. It goes out
    once, after what precedes it in all parts. So does a cross-shard command, in place of the marks
    (protocol/marks) that the shards of all its keys have logged.
-4. Other records are copied without parsing. The output never ends inside a transaction.
+4. A bundle (protocol/bundles) goes out at its last part instead. One part may have waited for
+   earlier writes to its keys, and all keep their locks until then. Other records pass it, unless
+   `keeps_cursors` is set, since there are no cursors between its parts.
+5. Other records are copied without parsing. The output never ends inside a transaction.
 """
 
 cimport cython
@@ -21,6 +24,7 @@ from libc.string cimport memcpy, memmove, memset, strncmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.bundles cimport BUNDLE_BIT
 from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
@@ -106,11 +110,16 @@ cdef class Part:
 cdef class PendingCommit:
     cdef list parts             # without the empty ones
     cdef uint32_t missing
+    cdef int64_t last_stamp     # of its parts so far
     cdef bint is_deferred
 
 
 cdef inline bint is_part(const Frame *frame) noexcept nogil:
     return frame.transaction & PARTICIPANTS_MAX > 0
+
+
+cdef inline bint is_bundled(const Frame *frame) noexcept nogil:
+    return frame.transaction & BUNDLE_BIT != 0
 
 
 cdef int32_t command_id(NativeTable table, const char *command) noexcept:
@@ -171,6 +180,7 @@ cdef class Merger:
     cdef readonly int64_t merged
     cdef readonly uint64_t blocked_on
     cdef readonly bint idle
+    cdef public bint keeps_cursors
 
     def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX):
         self.table = table
@@ -290,7 +300,8 @@ cdef class Merger:
             transaction.parts = []
             transaction.missing = frame.transaction & PARTICIPANTS_MAX
         transaction.missing -= 1
-        if transaction.is_deferred and not transaction.missing:
+        transaction.last_stamp = max(transaction.last_stamp, frame.stamp)
+        if transaction.is_deferred and not (transaction.missing or is_bundled(frame)):
             self.completed.append(number)
         if is_multi(data, n):
             data += <size_t>MULTI_BYTES
@@ -301,7 +312,7 @@ cdef class Merger:
             part.commands = moved_to_bytes(data, n)
             part.database = frame.database
             transaction.parts.append(part)
-        elif not transaction.missing and not transaction.parts:
+        elif not (transaction.missing or transaction.parts or is_bundled(frame)):
             del self.transactions[number]
         return 0
 
@@ -320,7 +331,9 @@ cdef class Merger:
             if lowest > limit or lowest == INT64_MAX:
                 return 0
             if unlikely(is_part(first.head())):
-                if not self._emit_head(self._break_tie(first) if second == lowest else first):
+                queue = self._break_tie(first) if second == lowest else first
+                if not (self._take_bundled(queue, limit) if is_bundled(queue.head())
+                        else self._emit_head(queue)):
                     return 0
                 continue
             second = min(second, limit, INT64_MAX - 1)
@@ -339,7 +352,7 @@ cdef class Merger:
         cdef Part part
         for _ in self.queues:
             transaction = self._transaction_at(queue.head())
-            if transaction is None:
+            if transaction is None or is_bundled(queue.head()):
                 break
             for part in transaction.parts:
                 if (part.queue.stamp() == stamp
@@ -367,6 +380,22 @@ cdef class Merger:
         if is_part(frame):
             self._count_taken(frame.transaction)
         queue.pop()
+        return True
+
+    cdef bint _take_bundled(self, Queue queue, int64_t limit) except -1:
+        """Pop a part of a bundle, and emit that with its last one. False: it has to wait."""
+        cdef object number = queue.head().transaction
+        cdef PendingCommit bundle = self.transactions[number]
+        if (self.keeps_cursors and (bundle.missing or bundle.last_stamp > limit)
+                and not (self.defers or bundle.is_deferred)):
+            self.blocked_on = number
+            return False
+        bundle.is_deferred = True
+        self._count_taken(number)
+        queue.pop()
+        if number not in self.taken:
+            del self.transactions[number]
+            self._emit_transaction(bundle.parts)
         return True
 
     cdef int _count_taken(self, uint64_t transaction) except -1:
@@ -519,4 +548,5 @@ cdef class Merger:
             assert at == queue.end
         for number, transaction in self.transactions.items():
             assert len(transaction.parts) == queued[number] or transaction.is_deferred
-            assert 0 < transaction.missing + len(transaction.parts) <= number & PARTICIPANTS_MAX
+            assert transaction.missing or transaction.parts or number & BUNDLE_BIT
+            assert transaction.missing + len(transaction.parts) <= number & PARTICIPANTS_MAX

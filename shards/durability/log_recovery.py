@@ -24,7 +24,7 @@ from persistence.aof.parts import LogError
 from persistence.aof.recovery import recover, require_whole
 from persistence.aof.repair import Repair, apply_repairs, resume_repairs
 from persistence.aof.scanned import ScannedLog
-from persistence.commit.debts import Debt
+from persistence.commit.debts import Debt, in_redo_order
 from persistence.files.durable import sync_file
 from persistence.files.slot_files import SLOT_MAP
 from persistence.rdb.loading import LoadError
@@ -104,11 +104,11 @@ class LogRecovery:
         apply_repairs(self.root, [Repair(log, log.end, blanks)])
         _sync([log])
         recovered.unpaid = [log.read_debt(note) for note in log.unpaid(log.end)]
-        recovered.owed = [
+        recovered.owed = in_redo_order(
             debt
             for number, debt in owed.items()
             if number not in aborted and number not in log.parts
-        ]
+        )
         published = self.board.published(self.index)
         generation = recovered.generation
         if log.position.sequence < published or (

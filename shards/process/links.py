@@ -20,6 +20,7 @@ from actors.ipc.mailbox import MemoryLink
 from actors.ipc.messages import Links
 from actors.ipc.rounds import port_receiver
 from actors.ipc.zmtp import ZmtpLink
+from persistence.commit.debts import WAITING
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.port.hearing import Hearing
@@ -216,11 +217,16 @@ class ShardLinks:
         `epoch` is its start count, which tells it apart from its replacement. `parts` are the
         commits and writes found in its log. They are applied here unless they have already arrived.
 
-        Each transaction is returned as (ID, commit number or 0 if uncommitted, time in ms).
+        Each transaction is returned as (ID, commit number, time in ms). The number is 0 if it is
+        uncommitted, and WAITING for a bundle that has yet to execute.
         """
         self.executor.catch_up()
         self.executor.adopt(parts)  # it may have died between logging and sending them
         if self._epoch_of(worker) == epoch:
             self._unlink(worker)
         left = self.executor.open_transactions(coordinator(worker, epoch))
-        return [(id, number, self.executor.transactions[id].time_ms) for id, number in left.items()]
+        transactions = self.executor.transactions
+        return [
+            (id, number, 0 if number == WAITING else transactions[id].time_ms)
+            for id, number in left.items()
+        ]

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import random
@@ -21,13 +22,15 @@ from pathlib import Path
 import pytest
 
 from tests.probes.disk_trace import mark, trace_records
-from tests.support.crashes import Writer
+from tests.support.crashes import Writer, text
 from tests.support.durable import LOGGED, ours, started
+from tests.support.patience import until
 from tests.support.power import Disk, Loaded
 from tests.support.resp_client import RespClient
 from tests.support.servers import Shardis
 from tests.support.slots import SLOTS, slot
 from tests.support.soak import scaled
+from tests.support.tokens import Tokens, writers
 
 MOMENTS = int(os.environ.get("SHARDIS_POWER_LOSSES", scaled(12, 40)))
 USUAL = [("always", 1, True), ("always", 3, True), ("everysec", 3, True)]
@@ -129,6 +132,36 @@ def check(loaded: Loaded, label: str, answered: list[int], policy: str) -> None:
         span.high = low + 1
         span.low = low if policy == "always" else 0
     writer.check(loaded)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("policy", ["always", "everysec"])
+def test_pipelined_transactions_on_hot_keys_leave_a_state_that_existed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, policy: str
+) -> None:
+    trace, data, source = tmp_path / "trace", tmp_path / "data", random.Random(policy)
+    trace.mkdir()
+    data.mkdir()
+    monkeypatch.setenv("SHARDIS_DISK_TRACE", str(trace))
+    tokens = Tokens(3, 6, source)
+    with (
+        started(ours(data, *LOGGED, "--appendfsync", policy, shards=3)) as server,
+        writers(server, tokens, 6, lambda: mark(trace, b"%d" % len(tokens.acknowledged))),
+    ):
+        until(lambda: len(tokens.acknowledged) > 2000, 60)
+    records = trace_records(trace)
+    first = next(at for at, record in enumerate(records) if record[0] == "marked")
+    moments = source.sample(range(first, len(records)), MOMENTS)
+    disk, durable = Disk(), 0
+    for at, record in enumerate(records):
+        disk.take(record)
+        if record[0] == "marked" and policy == "always":
+            durable = max(durable, int(record[3]))
+        if at in moments:
+            disk.lose(source, data, tmp_path / f"after-{at}")
+            with contextlib.closing(Loaded(tmp_path / f"after-{at}", 3, policy)) as loaded:
+                asyncio.run(loaded.load())
+                found = {key: text(loaded.call("GET", key.decode())) for key in tokens.keys}
+            tokens.check(found, durable)
 
 
 class Unlucky(random.Random):

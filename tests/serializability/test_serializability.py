@@ -103,9 +103,20 @@ def run_beside_a_resize(workload: Workload, server: Shardis) -> None:
 def test_nothing_is_torn_lost_or_out_of_order(
     case: tuple[Kind, bool], shape: tuple[int, int], server_pool: ServerPool
 ) -> None:
-    kind, multi = case
     shards, workers = shape
-    server = server_pool.get(Configuration(shards=shards, workers=workers))
+    run_case(case, shards, server_pool.get(Configuration(shards=shards, workers=workers)))
+
+
+@pytest.mark.parametrize("case", CASES, ids=name_of)
+def test_nor_when_the_aof_makes_writes_commit_in_bundles(
+    case: tuple[Kind, bool], server_pool: ServerPool
+) -> None:
+    logged = Configuration(shards=3, workers=2, extra=("--appendonly", "yes"))
+    run_case(case, 3, server_pool.get(logged))
+
+
+def run_case(case: tuple[Kind, bool], shards: int, server: Shardis) -> None:
+    kind, multi = case
     for factor in (1, 4, 16):  # a loaded machine needs longer to do enough
         workload = kind(shards=shards, seed=SEED, transactions=multi)
         problems = workload.run(Driver(server.port), CLIENTS, SECONDS * factor)

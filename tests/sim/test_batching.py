@@ -187,7 +187,8 @@ def test_a_batch_on_a_hot_key_waits_for_its_clients_to_return():
 
 class Counting(Sharer):
     def pipeline(self):
-        return [("MULTI",), *(("INCR", key) for key in (C, A, B)), ("EXEC",)]
+        short_ttl = ("EXPIRE", A, 30)  # so that the block takes locks, and joins no bundle
+        return [("MULTI",), *(("INCR", key) for key in (C, A, B)), short_ttl, ("EXEC",)]
 
 
 @pytest.mark.parametrize("stall_seconds", [0.05, 0.001])
@@ -201,7 +202,7 @@ def test_hot_execs_are_batched_and_stay_atomic(options, stall_seconds, monkeypat
 
         def heard(call, reply):
             if call == ("EXEC",):
-                (count,) = {item.value for item in parse(reply).value}
+                (count,) = {item.value for item in parse(reply).value[:3]}
                 seen.append(count)
 
         sharers = [Counting(world, world.workers[n % 2], n, tuple, heard) for n in range(1, 13)]

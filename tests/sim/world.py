@@ -19,7 +19,7 @@ from actors.ipc.page import SharedPage
 from actors.ipc.rounds import Rounds
 from persistence.commit.journal import Journal
 from protocol.reply import Reply
-from router.control.supervisor.fence import Report, verdict
+from router.control.supervisor.fence import Report, still_waiting, verdict
 from router.worker.host import Host
 from router.worker.transactions.shard_client import ShardLost
 from shards.execution.scripts.scripts import ShardScripts
@@ -148,6 +148,8 @@ class SimShard:
                 self.executor.service()
             finally:
                 gc.enable()
+            if self.executor.bundles.skipped_rules is None:
+                self.executor.bundles.check()
             if self.executor.has_more:
                 self.wake()
 
@@ -199,6 +201,8 @@ class SimHost(Host):
         super().__init__(TABLE, SHARDS, {"databases": 16}, loop)
         self.coordinator.incarnation = coordinator(worker.index, worker.epoch)
         self.dispatcher.journal = worker.journal
+        self.coordinator.bundler.clock = lambda: START_MS + worker.world.clock.now_us // 1000
+        self.coordinator.bundler.chained_members_min = 1 + worker.world.seed // 2 % 3
         options = worker.world.options
         is_odd = bool(worker.world.seed % 2)
         self.coordinator.logged = is_odd if options.logged is None else options.logged
@@ -493,7 +497,7 @@ class World:
         # This mirrors router/control/supervisor/fence.py.
         report: Report = {}
         if shard.alive:
-            known = worker.links.get((shard.index, shard.epoch))
+            known = worker.links.pop((shard.index, shard.epoch), None)
             if known is not None:
                 shard.executor.catch_up()
                 self.adopt(shard, sent)
@@ -501,7 +505,7 @@ class World:
                 for link in shard.executor.remove_links(known[2]):
                     link.close()
             report = shard.executor.open_transactions(coordinator(worker.index, worker.epoch))
-            for id in filter(report.get, report):
+            for id in (id for id, number in report.items() if number > 0):
                 worker.commit_times[id] = shard.executor.transactions[id].time_ms
         reports.append(report)
         if len(reports) < len(shards):
@@ -511,6 +515,7 @@ class World:
         self.completed += len(commit)
         ids = [*(id for id, _ in commit), *drop]
         completing = set(shards)
+        next_reports: list[Report] = []
 
         def complete(one: SimShard) -> None:
             if one.alive:
@@ -523,6 +528,8 @@ class World:
         def release(one: SimShard) -> None:
             if one.alive:
                 one.executor.end_transactions(ids)
+            if still_waiting(reports):
+                self.fence(worker, one, next_reports, shards, [])
 
         for one in shards:
             self.clock.after(self.random.randrange(10, 3000), partial(complete, one))

@@ -31,7 +31,7 @@ OPERATIONS = [
         held_keys host_changes idle_clients invisible_moves key_group* listening long_uptime
         machine_limits memory_in_transit merged_copy moving_slots one_directory one_history
         open_slots operations own_server power_loss renamed_directory replaced_install replica
-        shards_auto* full_disk_start fair_shares search_memory
+        shards_auto* full_disk_start fair_shares search_memory durable_pipelines
         replication_chain reported_version resident_memory resize_limits restarting router_disk
         saving slot_migrations startup stuck_processes supervisor undo upgrad*""",
     ),
@@ -79,6 +79,7 @@ SAFETY = [
         restarting saving shardctl_migrate_safety shards_auto_policy snapshot_point undo""",
     ),
     *files("integration/replication", "after_faults hung_disk incomplete_aof other_settings"),
+    *files("integration", "durable_pipelines"),
     *files("group", "group"),
     *files("property", "journal"),
     *files(
@@ -118,8 +119,9 @@ LONG = [
         "sim",
         """complexity delegation fan_out held_keys isolation moving one_clock order regrouping
         replica replica_operands roles scripts shared_state simulation stream transactions waiting
-        wakeup_order""",
+        wakeup_order bundles""",
     ),
+    "serializability/test_serializability.py::test_nor_when_the_aof_*",
     "unit/persistence/files/test_merged_copy.py::test_a_killed_save_*",
     "unit/persistence/rdb/test_newest_formats.py::test_all_readers_agree_*",
 ]

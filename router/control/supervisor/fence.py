@@ -11,7 +11,8 @@ midway, some shards may have executed their parts while others have not. The rou
 
 Step 3 is possible because no part executes until every shard has received its own. One-phase
 commits are the exception, so the worker logs their parts in shared memory. The router sends those
-along in step 1, and each shard executes any that it missed.
+along in step 1, and each shard executes any that it missed. A bundle (protocol/bundles) may have to
+wait for the locks that step 4 releases, so the steps repeat until it has executed everywhere.
 
 If a shard dies too, only its AOF shows whether it executed its part. With the AOF on, all shards
 then reload their AOFs, and recovery applies each transaction everywhere or nowhere
@@ -21,13 +22,19 @@ then reload their AOFs, and recovery applies each transaction everywhere or nowh
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
-from typing import Any, Protocol
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, Protocol
 
 from actors.ipc.messages import Complete, Fence, ToChild
+from persistence.commit.debts import WAITING
+
+POLL_SECONDS: Final = 0.005
 
 Report = dict[int, int]
-"""Maps a transaction's ID to its commit number, or to 0 if the shard has not executed its part."""
+"""Maps a transaction's ID to its commit number, or to 0 if the shard has not executed its part.
+
+A bundle that has yet to execute has WAITING instead.
+"""
 
 
 class Participant(Protocol):
@@ -40,17 +47,25 @@ class Participant(Protocol):
     def notify(self, message: ToChild) -> None: ...
 
 
-def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
+def still_waiting(reports: Iterable[Report]) -> set[int]:
+    """Return the IDs of the bundles that some shard has yet to execute."""
+    return {id for report in reports for id, number in report.items() if number == WAITING}
+
+
+def verdict(reports: Sequence[Report]) -> tuple[list[tuple[int, int]], list[int]]:
     """Decide which of a dead worker's transactions commit: those that any shard has executed.
 
     Each shard's report maps a transaction ID to its commit number, or to 0 if the shard has not
     executed it. Return the sorted (ID, commit number) pairs to commit and IDs to abort. For
-    example, the reports {1: 7, 2: 0} and {1: 0} give ([(1, 7)], [2]).
+    example, the reports {1: 7, 2: 0} and {1: 0} give ([(1, 7)], [2]). A bundle that is still
+    waiting on some shard is in neither list.
     """
     numbers: dict[int, int] = {}
     for report in reports:
         for id, number in report.items():
             numbers[id] = max(numbers.get(id, 0), number)
+    for id in still_waiting(reports):
+        del numbers[id]
     return (
         sorted((id, number) for id, number in numbers.items() if number),
         sorted(id for id, number in numbers.items() if not number),
@@ -103,15 +118,39 @@ async def end_transactions(
     *,
     lost: bool,
     logged: bool,
+    ask_again: Callable[[], list[asyncio.Future[Any]] | None] = list,
 ) -> tuple[int, int] | None:
     """Commit or abort a dead worker's transactions, and return (number committed, number aborted).
 
     `answers` is the result of `ask_participants`. `lost` means that a shard that may have taken
-    part has died too. `logged` means that the AOF is on.
+    part has died too. `logged` means that the AOF is on. While bundles are waiting, `ask_again`
+    returns fresh answers, or None if their keys may never be unlocked.
 
     Return None if a shard's death leaves an outcome that only the AOFs can decide. The keys then
     stay locked, and the caller must make all shards reload their AOFs.
     """
+    committed = aborted = 0
+    while outcome := await _end_decided(participants, answers, lost=lost, logged=logged):
+        commits, aborts, has_more = outcome
+        committed, aborted = committed + commits, aborted + aborts
+        if not has_more:
+            return committed, aborted
+        if not (commits or aborts):
+            await asyncio.sleep(POLL_SECONDS)
+        if (fresh := ask_again()) is None:
+            break
+        answers = fresh
+    return None
+
+
+async def _end_decided(
+    participants: Mapping[int, Participant],
+    answers: Iterable[asyncio.Future[Any]],
+    *,
+    lost: bool,
+    logged: bool,
+) -> tuple[int, int, bool] | None:
+    """Take steps 3 and 4 once. Return (commits, aborts, whether bundles are still waiting)."""
     answered = await asyncio.gather(*answers, return_exceptions=True)
     rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]
     reports = [{id: number for id, number, _ in some} for some in rows]
@@ -127,10 +166,10 @@ async def end_transactions(
         ]
         done = await asyncio.gather(*completed, return_exceptions=True)
         lost = lost or any(isinstance(one, BaseException) for one in done)
-    if lost and logged and (commit or drop):
+    if lost and logged and any(reports):
         return None
     release(participants.values(), (*(id for id, _ in commit), *drop))
-    return len(commit), len(drop)
+    return len(commit), len(drop), bool(still_waiting(reports))
 
 
 def release(participants: Iterable[Participant], ids: Iterable[int]) -> None:

@@ -21,7 +21,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
-from persistence.commit.debts import Debts, Owed, add
+from actors.ipc.rounds import Rounds
+from persistence.commit.bundle_debts import debt_of
+from persistence.commit.debts import Debt, Debts, Owed, add
 from persistence.commit.journal import Journal
 from router.common.log import logger
 from router.control.supervisor.child import Child
@@ -34,7 +36,7 @@ OUTCOMES_SECONDS_MAX: Final = 5.0
 JOURNAL_BYTES: Final = 1 << 20
 """The size of a worker's intent log, which holds its one-phase commits in flight.
 
-While the log is full, transactions take locks instead.
+While the log is full, clients wait (router/worker/dispatch/journal_queue).
 """
 
 
@@ -82,11 +84,10 @@ class InDoubtResolver:
         for debts in self.debts.values():
             debts.mark_redone(index)  # directly in shared memory, as the worker may be stuck
 
-    def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
+    def worker_died(self, worker: Child, epoch: int, rounds: Rounds) -> None:
         """Start resolving a dead worker's transactions, before the shards learn of its replacement.
 
-        `epoch` identifies the process that died. `last_round` is the sequence number of the last
-        batch of messages that it was sending to the shards, or 0 if that batch had no number yet.
+        `epoch` identifies the process that died.
         """
         shards = self._shards
         debts = self.debts[worker.index]
@@ -96,14 +97,15 @@ class InDoubtResolver:
         )
         debts.clear()
         links = {shard.index: shard.link for shard in shards if shard.link is not None}
-        sent = self.journals[worker.index].take(last_round)
+        sent = self.journals[worker.index].take(rounds.last_of(worker.index))
+        bundles = [debt for entry in sent if (debt := debt_of(*entry, rounds.timeline()))]
         # Skip shards that died too: they have nothing left to complete, and may be loading.
         sent = [entry for entry in sent if shards[entry[0]].ready]
         answers = ask_participants(links, worker.index, epoch, sent)
         lost = any(worker in concerned for concerned in self._concerned.values())
         for concerned in self._concerned.values():
             concerned.discard(worker)
-        self._under_way.spawn(self._end_transactions(worker, links, answers, lost))
+        self._under_way.spawn(self._end_transactions(worker, epoch, links, answers, lost, bundles))
 
     def forget(self) -> None:
         """Clear all state after a clean stop, which leaves nothing in doubt."""
@@ -136,10 +138,11 @@ class InDoubtResolver:
         After a crash, the AOFs may be the only record of whether a cross-shard transaction
         committed.
         """
-        down = (shard.index for shard in self._shards if not shard.ready)
-        return self.has_logs() and (
-            bool(self._under_way) or any(self.owed_by(index).doubted for index in down)
-        )
+        return self.has_logs() and (bool(self._under_way) or self._has_doubt())
+
+    def _has_doubt(self) -> bool:
+        """Whether some transaction keeps its locks until all shards reload their AOFs."""
+        return any(self.owed_by(shard.index).doubted for shard in self._shards if not shard.ready)
 
     async def await_outcomes(self) -> None:
         """Wait until the transactions that crashes have left in doubt are committed or aborted.
@@ -193,12 +196,26 @@ class InDoubtResolver:
     async def _end_transactions(
         self,
         worker: Child,
+        epoch: int,
         links: dict[int, Any],
         answers: list[asyncio.Future[Any]],
         lost: bool,
+        bundles: list[Debt],
     ) -> None:
-        ended = await end_transactions(links, answers, lost=lost, logged=self.has_logs())
-        if ended is None:
+        def ask_again() -> list[asyncio.Future[Any]] | None:
+            if logged and self._has_doubt():
+                return None
+            return ask_participants(links, worker.index, epoch)
+
+        logged = self.has_logs()
+        ended = await end_transactions(
+            links, answers, lost=lost, logged=logged, ask_again=ask_again
+        )
+        has_lost_part = lost or not all(self._shards[part.shard].ready for part in bundles)
+        if ended is None or (logged and bundles and has_lost_part):
+            # Recovery must complete these, since other workers' bundles may build on them.
+            for shard, *part in bundles:
+                self._left.setdefault(shard, Owed()).parts.append(part)
             logger.warning(
                 "%s and a shard died during a transaction. Reloading all shards from the AOF",
                 worker.name,

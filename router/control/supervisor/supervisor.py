@@ -724,8 +724,7 @@ class Supervisor:
             child.restarts += 1
             child.failures = 0 if lived >= STABLE_SECONDS else child.failures + 1
         if child.role is not Role.SHARD:
-            last_round = self.plan.rounds.last_of(child.index)
-            self.settlement.worker_died(child, child.epoch - 1, last_round)
+            self.settlement.worker_died(child, child.epoch - 1, self.plan.rounds)
         self.broadcast_topology()
         if child.role is Role.SHARD:
             self.settlement.shard_died(child)

@@ -19,9 +19,10 @@ Contract
    therefore wait in all shards without deadlock (docs/decisions/one-order-for-all-shards.md).
 4. `orders_all`: there are no shard ports, so every command has a position in the global order.
    Commands that share a key execute by position, so reads need no locks.
-5. Writes then need none either, unless the AOF or replication is on: these cannot tell what
-   depends on a subtransaction that another shard lacks. The subtransactions stay in the journal
-   until all are answered, for recovery after a worker crash (router/control/supervisor/fence).
+5. Writes then commit in one phase. Their subtransactions stay in the journal until all are
+   answered, for recovery after a worker crash (router/control/supervisor/fence). The AOF and
+   replication cannot tell what depends on a subtransaction that another shard lacks, so with
+   either, these writes travel in a bundle (bundler.pxd), which hides them until all are logged.
 6. If a shard dies before COMMIT is sent, the client gets LOADING and the locks are released.
    Afterwards the other shards commit and the client is disconnected, as if redis-server had died.
    The dead shard's subtransaction is kept, and its successor redoes it if its AOF lacks it.
@@ -46,10 +47,13 @@ Contract
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 
 from actors.ipc.page cimport SHARDS_MAX
-from protocol.envelope cimport PartHeader
+from protocol.envelope cimport CommandHeader, PartHeader
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport Batches
+from router.worker.dispatch.bundler cimport Bundler, Labeler
+from router.worker.dispatch.journal_queue cimport JournalQueue
 from router.worker.dispatch.keyless cimport Planner
+from router.worker.dispatch.spreading cimport Spreader
 from sessions.buffers.output cimport Output
 from sessions.buffers.queue cimport CommandQueue
 from sessions.core.session cimport Session
@@ -59,9 +63,12 @@ cdef struct SlotUse:            # contention between EXECs on one hash slot
     uint32_t serial             # its serial number at that time
     uint64_t hot_until          # EXECs on the slot are batched until `execs` reaches this
 
-cdef class Coordinator:
+cdef class Coordinator(Labeler):
     cdef Batches batches
     cdef Planner planner                # of keyless commands
+    cdef Spreader spreader
+    cdef readonly Bundler bundler
+    cdef JournalQueue journal_queue
     cdef bytes policies                 # Policy by command id
     cdef list transactions              # by client slot; None for the slots of sessions
     cdef object idle                    # the most recently used idle Transaction, or None
@@ -94,8 +101,11 @@ cdef class Coordinator:
 
     # Take a command that needs several shards: TAKEN, WAIT, or HOLD if the host must run it.
     cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1
-    # The same for an EXEC whose commands each use a single shard, or have no keys.
+    # The same for an EXEC whose commands each use a single shard, have no keys or can be spread.
     cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1
+    # Add a single-shard command, or with `header` NULL the session's EXEC, to the open bundle.
+    # HOLD: it has to be sent as an ordinary run.
+    cdef int follow(self, Session session, const CommandHeader *header, const char *raw) except -1
     # Take a reply chunk for a slot without a session. If it announces a block, return the output
     # for that, and expect `take_block` once the block has arrived.
     cdef Output *take(self, int32_t shard, const PartHeader *chunk, const char *data) except? NULL

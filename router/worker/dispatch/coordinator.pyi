@@ -2,6 +2,7 @@ from collections.abc import Callable
 from typing import final
 
 from persistence.commit.debts import Debts
+from router.worker.dispatch.bundler import Bundler
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 
@@ -27,6 +28,8 @@ class Coordinator:
     def __init__(self, batches: Dispatcher) -> None: ...
     @property
     def open(self) -> int: ...  # transactions in flight
+    @property
+    def bundler(self) -> Bundler: ...
     def next_id(self) -> int: ...
     def next_number(self, participants: int) -> int: ...
     def give_up(self) -> None: ...  # abort transactions that wait for unavailable shards

@@ -17,6 +17,7 @@ from libc.string cimport memchr, memcmp, memset
 from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
+from protocol.bundles cimport BundleHeader
 from protocol.counters cimport COUNTER_START
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_PER_STREAM
 from protocol.envelope cimport (
@@ -36,15 +37,17 @@ from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
-from protocol.table cimport LOG_VERBATIM
+from protocol.table cimport LOG_VERBATIM, has_one_key
 from protocol.timestamps cimport expiry_time, latest, wall_time
 from router.worker.dispatch.batches cimport await_replies, describe_client, share_time
+from router.worker.dispatch.bundler cimport Member, may_follow, seal_before
 from router.worker.dispatch.dataset cimport is_large
+from router.worker.dispatch.journal_queue cimport ROOM_LATER, ROOM_NONE, ROOM_NOW
 from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
 from router.worker.dispatch.long_replies cimport LongReply
-from router.worker.dispatch.short_ttls cimport sets_ttl, ttl_syntaxes
+from router.worker.dispatch.short_ttls cimport starts_ttl, ttl_syntaxes
 from router.worker.dispatch.stream_reads cimport (
     add_stream_read, count_streams, list_streams, match_streams,
 )
@@ -53,7 +56,9 @@ from sessions.buffers.output cimport (
 )
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
-from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT
+from sessions.core.session cimport (
+    ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
+)
 from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 cdef enum:
@@ -71,6 +76,7 @@ cdef enum:
     SUMMARIZED_KEYS_MIN = 5             # fewer are cheaper to copy
     SUMMARY_OPEN_MAX = 4                # with more open transactions, a batch is cheaper
     LONG_READS_MAX = 2                  # open at once
+    FOLLOWER_BYTES_MAX = 16 << 10
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
@@ -87,6 +93,7 @@ cdef enum Policy:               # how the participants' replies are merged
     POLICY_SUM
     POLICY_SUCCEEDED            # the first reply, as all are alike
     POLICY_EXEC                 # replies in the order of the commands
+    POLICY_SINGLE               # one command on one shard, in a bundle
     POLICY_FAN_OUT              # as the command declares: see keyless.pxd
     POLICY_SUMMARY              # likewise: see strategies.Summary
 
@@ -119,6 +126,9 @@ cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of: "
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint32_t FLAG_DENYOOM = F.DENYOOM
+cdef uint32_t FLAGS_NEVER_FOLLOW = (
+    F.BLOCKING | F.NO_MANDATORY_KEYS | F.PUBSUB | F.LINKED | F.INTERNAL)
 
 cdef dict POLICIES = {
     Response.DEFAULT: POLICY_INTERLEAVE,
@@ -133,7 +143,7 @@ class EnvelopeError(Exception):
 
 cdef inline bint has_commands(uint8_t policy) noexcept:
     """Whether the items are whole commands."""
-    return policy == POLICY_EXEC or policy == POLICY_FAN_OUT
+    return policy in (POLICY_EXEC, POLICY_SINGLE, POLICY_FAN_OUT)
 
 
 cdef inline bint is_merged(uint8_t policy) noexcept:
@@ -144,6 +154,19 @@ cdef inline bint is_merged(uint8_t policy) noexcept:
 cdef inline bint reads_values(uint8_t policy) noexcept:
     """Whether the reply has an element for each item, and so can be large."""
     return policy in (POLICY_INTERLEAVE, POLICY_STREAMS) or has_commands(policy)
+
+
+cdef inline bint is_pipelining(Session session) noexcept:
+    return session.unparsed != 0 or not ring_is_empty(&session.ring)
+
+
+cdef inline bint can_follow(Coordinator coordinator, Session session) noexcept:
+    """Whether a request that needs no bundle should join one: see bundler.pxd."""
+    return (
+        may_follow(coordinator.bundler, session) and is_pipelining(session)
+        and not coordinator.is_volatile() and session.pinned < 0
+        and not (session.tracking or session.attention & ATTENTION_SCRIPT)
+    )
 
 
 cdef inline void prefetch_bytes(const void *data, size_t size) noexcept nogil:
@@ -197,7 +220,7 @@ cdef Slice flatten(Output *output, bint is_last) noexcept:
 
 @cython.final
 @cython.internal
-cdef class Coordination:
+cdef class Coordination(Member):
     """A pooled transaction. It keeps its client slot and its buffers between uses."""
 
     cdef Coordinator coordinator
@@ -233,6 +256,7 @@ cdef class Coordination:
     cdef uint32_t item_count
     cdef Plan plan
     cdef Buffer request             # as the client sent it
+    cdef Buffer spreads             # of an EXEC: the layout of spreading.pxd
     cdef Span name                  # of a multi-key command, in `request`
     cdef uint32_t key_step
     cdef Span shared                # what all shards get after the last key, or before streams
@@ -243,7 +267,7 @@ cdef class Coordination:
 
     cdef size_t trim(self) noexcept:
         """Free the buffers, and return their size."""
-        cdef size_t freed = self.request.size + self.plan.items.size
+        cdef size_t freed = self.request.size + self.plan.items.size + self.spreads.size
         cdef Participant *participant
         for participant in self.participants[:self.capacity]:
             freed += participant.output.tail.size
@@ -252,6 +276,7 @@ cdef class Coordination:
         self.participants = NULL
         self.count = self.capacity = 0
         buffer_free(&self.request)
+        buffer_free(&self.spreads)
         buffer_free(&self.plan.items)
         return freed
 
@@ -264,15 +289,13 @@ cdef class Coordination:
             if self.participants == NULL:
                 raise MemoryError
             self.capacity = self.batches.shard_count
-        self.plan.items.used = 0
-        self.items = <Item *>buffer_reserve(&self.plan.items, item_count * sizeof(Item))
-        self.item_count = item_count
+        self.reserve_items(item_count)
         self.serial += 1
         self.policy = policy
         self.command = command
         self.writes = flags & FLAG_WRITE != 0
         self.client = session.slot
-        self.count = self.total = self.reply_bytes = self.request.used = 0
+        self.count = self.total = self.reply_bytes = self.request.used = self.spreads.used = 0
         self.journaled = self.watch_failed = self.is_planned = self.is_oversize = False
         self.is_summarized = self.is_long = False
         self.watched_until_ms = INT64_MAX
@@ -284,6 +307,26 @@ cdef class Coordination:
         if unlikely(session.rules.output_hard[session.output_class]) and not is_merged(policy):
             self.run.flags |= RUN_FOR_CLIENT
         return 0
+
+    cdef inline void reserve_items(self, uint32_t count) noexcept:
+        self.plan.items.used = 0
+        self.items = <Item *>buffer_reserve(&self.plan.items, count * sizeof(Item))
+        self.item_count = count
+
+    cdef bint list_commands(self, const CommandHeader *header, uint32_t count) noexcept:
+        """Make an item of each command. False: the planner has to place a keyless one."""
+        cdef uint32_t offset = 0
+        cdef Item *item
+        self.run.flags |= RUN_MULTI
+        self.reserve_items(count)
+        for item in self.items[:count]:
+            if not (header.key_offset or self.batches.table.specs[header.id].flags & FLAG_PUBSUB):
+                return False
+            item.header = header[0]
+            item.offset = offset
+            offset += header.length
+            header += 1
+        return True
 
     cdef void prefetch_following(self) noexcept:
         """Prefetch for the next three transactions, each one pointer deeper than the one after.
@@ -358,7 +401,7 @@ cdef class Coordination:
         if unlikely(self.is_planned):
             self.coordinator.planner.add_commands(queue, item, self.request.data, self.run.database)
             return queue
-        if self.policy == POLICY_EXEC:
+        if has_commands(self.policy):
             while item != NULL:
                 queue.add(&item.header, self.request.data + item.offset, 0, 0)
                 item = item.next
@@ -383,27 +426,35 @@ cdef class Coordination:
         queue.count = 1
         return queue
 
-    cdef CommandQueue commit_command(self, const Participant *participant):
-        """With replicas, it tells the shard the indexes of its keys: see protocol/marks."""
-        cdef Coordinator coordinator = self.coordinator
+    cdef uint32_t share_bytes(self, const Participant *participant) noexcept:
+        """With replicas, a shard is told the indexes of its keys (protocol/marks). 0: it is not."""
         cdef const CommandSpec *spec = &self.batches.table.specs[self.command]
-        if not (coordinator.replicated and self.count > 1 and not has_commands(self.policy)
+        if not (self.coordinator.replicated and self.count > 1 and not has_commands(self.policy)
                 and spec.logging & LOG_VERBATIM and spec.key_last == -1):
-            return coordinator.commit
-        cdef CommandQueue queue = coordinator.scratch
-        cdef CommandHeader header = coordinator.commit.header(0)[0]
+            return 0
+        return sizeof(Share) + participant.item_count * sizeof(uint32_t)
+
+    cdef void append_share(self, Buffer *out, const Participant *participant) noexcept:
         cdef Share share = Share(SHARE_TAG, self.item_count, participant.item_count)
         cdef const Item *item = participant.first
         cdef uint32_t index
+        buffer_append(out, &share, sizeof(share))
+        while item != NULL:
+            index = <uint32_t>(item - self.items)
+            buffer_append(out, &index, sizeof(index))
+            item = item.next
+
+    cdef CommandQueue commit_command(self, const Participant *participant):
+        cdef Coordinator coordinator = self.coordinator
+        if not self.share_bytes(participant):
+            return coordinator.commit
+        cdef CommandQueue queue = coordinator.scratch
+        cdef CommandHeader header = coordinator.commit.header(0)[0]
         queue.raw.used = queue.headers.used = 0
         reply_header(&queue.raw, c"*", 2)
         reply_bulk(&queue.raw, b"SHARDIS.COMMIT", 14)
-        reply_header(&queue.raw, c"$", sizeof(share) + share.count * sizeof(index))
-        buffer_append(&queue.raw, &share, sizeof(share))
-        while item != NULL:
-            index = <uint32_t>(item - self.items)
-            buffer_append(&queue.raw, &index, sizeof(index))
-            item = item.next
+        reply_header(&queue.raw, c"$", self.share_bytes(participant))
+        self.append_share(&queue.raw, participant)
         buffer_append(&queue.raw, b"\r\n", 2)
         header.length = queue.raw.used
         buffer_append(&queue.headers, &header, sizeof(header))
@@ -432,22 +483,37 @@ cdef class Coordination:
         if unlikely(observed(largest > coordinator.part_bytes_max, PART_BYTES_MAX)):
             return HOLD
         cdef bint locks = watches or self.needs_locks() or (self.is_planned and self.has_time())
-        if self.writes and not locks and self.count > 1:
-            self.journaled = coordinator.is_volatile() and self.fits_journal(length) and not (
-                is_exec and sets_ttl(session.waiting, coordinator.ttl_syntaxes, self.ttl_at_risk()))
-            locks = not self.journaled
+        cdef bint commits = self.writes and self.count > 1
+        cdef int room = ROOM_NONE
+        if not locks and (commits or unlikely(can_follow(coordinator, session))):
+            room = self.find_room(session, raw, length)
+            if room == ROOM_LATER:
+                return WAIT
+            locks = commits and room == ROOM_NONE
         if watches:
             self.writes = True      # nothing may run before all shards have checked their watches
             session.end_watches()
         elif locks and is_exec and self.is_contended():
             return HOLD
+        self.open(session, raw, length)
+        if room == ROOM_NOW and not coordinator.is_volatile():
+            return self.join_bundle(session)
+        self.journaled = room == ROOM_NOW
+        seal_before(coordinator.bundler, session)
+        self.launch(locks)
+        if unlikely(self.is_planned and self.plan.stops or self.policy == POLICY_SUMMARY):
+            await_replies(session)
+        return TAKEN
 
+    cdef int open(self, Session session, const char *raw, size_t length) except -1:
+        """Leave the pool, and take a place in the client's ring."""
+        cdef Coordinator coordinator = self.coordinator
         coordinator.idle = self.next
         if self.next is not None:
             self.prefetch_following()
             prefetch_bytes(self.next.items, self.item_count * sizeof(Item))
             prefetch_bytes(self.next.request.data, length)
-        if is_exec and self.count > 1:
+        if self.policy == POLICY_EXEC and self.count > 1:
             coordinator.commands += session.waiting.count + 2
             if unlikely(coordinator.until_sample == 0):
                 self.sample(raw)
@@ -461,24 +527,89 @@ cdef class Coordination:
         self.sequence = session.ring.tail
         session.open_pending(COORDINATED, 1, <uint32_t>length, False)
         buffer_append(&self.request, raw, length)
-        self.launch(locks)
-        if unlikely(self.is_planned and self.plan.stops or self.policy == POLICY_SUMMARY):
-            await_replies(session)
+        return 0
+
+    cdef int find_room(self, Session session, const char *raw, size_t length) except -1:
+        """Whether it may commit in one phase, as a journal_queue.Room."""
+        if self.writes and has_commands(self.policy) and self.starts_short_ttl(session, raw):
+            return ROOM_NONE
+        if not (self.coordinator.is_volatile() or self.may_bundle(session, raw)):
+            return ROOM_NONE
+        return self.coordinator.journal_queue.find_room(
+            session, self.journal_bytes(length), self.count)
+
+    cdef bint starts_short_ttl(self, Session session, const char *raw) except -1:
+        cdef const char *syntaxes = self.coordinator.ttl_syntaxes
+        cdef Item *item
+        for item in self.items[:self.item_count]:
+            if syntaxes[item.header.id] and starts_ttl(
+                    raw + item.offset, syntaxes[item.header.id],
+                    self.ttl_at_risk(is_pipelining(session))):
+                return True
+        return False
+
+    cdef bint may_bundle(self, Session session, const char *raw) except -1:
+        cdef Bundler bundler = self.coordinator.bundler
+        cdef Participant *participant
+        cdef const Item *item
+        if self.is_planned or self.policy in (POLICY_STREAMS, POLICY_SUMMARY):
+            return False
+        for participant in self.participants[:self.count]:
+            if not bundler.accepts(participant.shard, is_pipelining(session)):
+                return False
+            item = participant.first
+            while self.writes and item and bundler.contention[participant.shard].awaited_keys:
+                if bundler.may_wake(participant.shard, &item.header, raw + item.offset):
+                    return False
+                item = item.next
+        return True
+
+    cdef int join_bundle(self, Session session) except -1:
+        cdef Bundler bundler = self.coordinator.bundler
+        cdef Participant *participant
+        cdef CommandQueue commands
+        cdef uint32_t share_bytes
+        bundler.join(self, session, not (self.writes and self.count > 1))
+        self.phase = PHASE_ONLY
+        cdef RunHeader run = self.run
+        run.sequence = self.serial << PHASE_BITS | PHASE_ONLY
+        run.flags |= RUN_AT_ONCE
+        self.run.flags |= RUN_TRANSACTION
+        for participant in self.participants[:self.count]:
+            participant.locked = participant.prepared = False
+            participant.pending = True
+            participant.awaited = 1 << PHASE_ONLY
+            commands = self.subtransaction(participant)
+            share_bytes = self.share_bytes(participant)
+            if share_bytes:
+                self.append_share(&commands.raw, participant)
+            run.commands = commands.count
+            run.bytes = commands.raw.used
+            bundler.add(participant.shard, &run, commands, share_bytes)
         return TAKEN
+
+    cdef int conclude(self, bint is_lost) except -1:
+        self.is_bundled = False
+        if is_lost:
+            self.error = LOADING
+        self.prefetch_following()
+        return self.advance()
 
     cdef inline bint needs_locks(self) noexcept:
         """Contract 4. A single shard is atomic by itself."""
         return not self.coordinator.orders_all and self.count > 1
 
-    cdef int64_t ttl_at_risk(self) noexcept:
+    cdef int64_t ttl_at_risk(self, bint is_pipelined) except -1:
         """The longest TTL that needs locks, so that it does not start before a busy shard is ready.
 
-        Idle shards are silent too, but then the locks cost no throughput.
+        Idle shards are silent too, but then the locks cost no throughput. A pipeline expects to
+        queue, so it is as patient as a bundle.
         """
         cdef Participant *participant
         cdef int64_t since_ms = self.batches.now_ms - <int>SILENT_MS_MAX
         for participant in self.participants[:self.count]:
-            if self.coordinator.answered_ms[participant.shard] < since_ms:
+            if self.coordinator.answered_ms[participant.shard] < since_ms and not (
+                    is_pipelined and self.coordinator.bundler.accepts(participant.shard, True)):
                 return INT64_MAX
         return SHORT_TTL_MS_MAX
 
@@ -545,15 +676,18 @@ cdef class Coordination:
         self.coordinator.until_sample = self.coordinator.on_sample(keys)
         return 0
 
-    cdef bint fits_journal(self, size_t length) noexcept:
+    cdef size_t journal_bytes(self, size_t length) noexcept:
+        """An upper bound for its runs, with those of a new bundle around them."""
         cdef size_t overhead = sizeof(RunHeader) + sizeof(TransactionHeader)    # of each run
-        if self.policy == POLICY_EXEC:
+        if not self.coordinator.is_volatile():
+            overhead += sizeof(RunHeader) + sizeof(BundleHeader) + sizeof(Share)
+            length += self.item_count * sizeof(uint32_t)
+        if has_commands(self.policy):
             length = self.plan.bytes if self.is_planned else length
             length += self.item_count * sizeof(CommandHeader)
         else:
-            overhead += sizeof(CommandHeader) + self.items[0].offset
-        return self.batches.journal is not None and self.batches.journal.has_room(
-            length + self.count * overhead, self.count)
+            overhead += sizeof(CommandHeader) + self.items[0].offset + self.shared.length
+        return length + self.count * overhead
 
     cdef bint is_contended(self) noexcept:
         """Whether other clients' EXECs queue for a slot that this one would lock. O(commands)"""
@@ -768,7 +902,7 @@ cdef class Coordination:
         """Enter the next phase once no participant is pending."""
         cdef Participant *participant
         cdef bint prepared = False
-        if unlikely(self.is_merging):
+        if self.is_bundled or unlikely(self.is_merging):
             return 0
         for participant in self.participants[:self.count]:
             if participant.pending:
@@ -862,7 +996,7 @@ cdef class Coordination:
     cdef int give_up(self) except -1:
         """Abort if it waits for an unavailable shard. Late replies are then discarded."""
         cdef Participant *participant
-        if self.phase == PHASE_RELEASE or self.may_have_written():
+        if self.phase == PHASE_RELEASE or self.is_bundled or self.may_have_written():
             return 0
         for participant in self.participants[:self.count]:
             if participant.pending and (absence := self.batches.absence(participant.shard)):
@@ -991,6 +1125,8 @@ cdef class Coordination:
         elif is_merged(self.policy):
             reply = Slice(<bytes>self.merged, len(<bytes>self.merged))
             self.record(session, reply, elapsed)
+        elif self.policy == POLICY_SINGLE:
+            self.record_commands(session)
         elif not is_exec:
             for participant in self.participants[:self.count]:
                 if is_error(participant.reply) and not is_error(reply):
@@ -1002,6 +1138,9 @@ cdef class Coordination:
                     &self.plan, session, self.request.data)
                 self.adopt_plan()
                 self.answer_time()
+            elif self.spreads.used:
+                self.merged = self.coordinator.spreader.merge(
+                    &self.spreads, self.items, &self.item_count, self.slow)
             self.record_times(elapsed)      # its session has counted the call
             self.record_commands(session)
         if ring_at(&session.ring, self.sequence).muted:
@@ -1020,7 +1159,7 @@ cdef class Coordination:
             reply_header(&output.tail, c"*", self.total)
             for participant in self.participants[:self.count]:
                 output_splice(output, &participant.output)
-        elif self.policy == POLICY_SUCCEEDED or is_merged(self.policy) or (
+        elif self.policy in (POLICY_SUCCEEDED, POLICY_SINGLE) or is_merged(self.policy) or (
                 not is_exec and is_error(reply)):
             buffer_append(&output.tail, reply.data, reply.size)
         elif self.policy == POLICY_SUM:
@@ -1164,12 +1303,15 @@ cdef int begin_stream_read(Coordinator coordinator, Session session, const Comma
 
 
 @cython.final
-cdef class Coordinator:
+cdef class Coordinator(Labeler):
     """The coordinator of one worker's Batches."""
 
     def __cinit__(self, Batches batches not None):
         self.batches = batches
         self.planner = Planner(batches)
+        self.spreader = Spreader(batches)
+        self.bundler = Bundler(batches, self)
+        self.journal_queue = JournalQueue(batches)
         self.begun = FIRST_ID_COUNTER
         self.transactions = []
         self.waiting = deque()
@@ -1218,6 +1360,9 @@ cdef class Coordinator:
                 self.numbered = self.incarnation << TRANSACTION_COUNTER_BITS - PARTICIPANT_BITS
         self.numbered += 1
         return self.numbered << PARTICIPANT_BITS | min(participants, <uint32_t>PARTICIPANTS_MAX)
+
+    cdef TransactionHeader next_label(self, uint32_t participants) noexcept:
+        return TransactionHeader(self._next_id(), self._next_number(participants), 0)
 
     cdef bint is_volatile(self) noexcept:
         return not self.logged and not self.replicated
@@ -1269,42 +1414,76 @@ cdef class Coordinator:
             transaction.items[0].offset + transaction.split(0, None) + transaction.shared.length)
 
     cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1:
-        cdef const CommandHeader *header = queue.header(0)
-        cdef int32_t publisher = -1     # one shard publishes all messages, to keep them in order
-        cdef uint32_t offset = 0
-        cdef Item *item
-        cdef bint has_keyless = False
+        cdef const CommandHeader *header
+        cdef int32_t publisher = 0      # one shard publishes all messages, to keep them in order
+        if queue.mixed and queue.raw.used > <size_t>self.part_bytes_max * self.batches.shard_count:
+            return HOLD
         cdef Coordination transaction = admit(self, session, POLICY_EXEC, queue.flags & FLAG_PUBSUB)
         if transaction is None:
             return WAIT
-        transaction.reset(session, POLICY_EXEC, id, queue.flags, queue.count)
-        transaction.run.flags |= RUN_MULTI
-        for item in transaction.items[:queue.count]:
-            if not (header.key_offset or self.batches.table.specs[header.id].flags & FLAG_PUBSUB):
-                has_keyless = True
-            if header.key_offset and publisher < 0:
+        transaction.reset(session, POLICY_EXEC, id, queue.flags, 0)
+        if queue.mixed:
+            queue = self.spreader.spread(queue, &transaction.spreads)
+        for header in queue.header(0)[:queue.count]:
+            if header.key_offset:
                 publisher = self.batches.owner[header.slot]
-            item.header = header[0]
-            item.offset = offset
-            offset += header.length
-            header += 1
-        if unlikely(has_keyless):
-            if not self.planner.plan_block(
+                break
+        if unlikely(not transaction.list_commands(queue.header(0), queue.count)):
+            if transaction.spreads.used or not self.planner.plan_block(
                     &transaction.plan, session, queue.header(0), queue.count, queue.raw.data):
                 return HOLD
             transaction.adopt_plan()
         cdef size_t largest = transaction.split(
-            max(publisher, 0), set(session.watched.values()) if session.watched else None)
+            publisher, set(session.watched.values()) if session.watched else None)
         if (unlikely(self.orders_events) and queue.flags & FLAG_WRITE and transaction.count > 1
                 and (self.replicated or is_observed(self.batches, OBSERVES_EVENTS))):
             return HOLD
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 
+    cdef int follow(self, Session session, const CommandHeader *header, const char *raw) except -1:
+        cdef uint8_t policy = POLICY_EXEC if header == NULL else POLICY_SINGLE
+        cdef uint16_t id = self.batches.exec_id if header == NULL else header.id
+        cdef const CommandSpec *spec = &self.batches.table.specs[id]
+        cdef uint32_t flags = spec.flags, count = 1
+        cdef size_t length
+        if (not can_follow(self, session) or session.sent_bulk or self.batches.strict_order
+                or self.batches.single or not self.orders_all or self.orders_events and (
+                    self.replicated or is_observed(self.batches, OBSERVES_EVENTS))):
+            return HOLD
+        if header == NULL:
+            header, count = session.waiting.header(0), session.waiting.count
+            raw, length = session.waiting.raw.data, session.waiting.raw.used
+            flags = session.waiting.flags
+        elif flags & FLAG_DENYOOM and self.batches.memory_full():
+            return HOLD
+        elif has_one_key(spec) or (<const char *>self.policies)[id] != POLICY_NONE:
+            length = header.length
+        else:
+            return HOLD
+        if flags & FLAGS_NEVER_FOLLOW or length > FOLLOWER_BYTES_MAX:
+            return HOLD
+        cdef Coordination transaction = admit(self, session, policy, False)
+        if transaction is None:
+            return WAIT
+        transaction.reset(session, policy, id, flags, 0)
+        if not transaction.list_commands(header, count):
+            return HOLD
+        transaction.split(0, None)
+        if unlikely(self.batches.absence(transaction.participants.shard) is not None):
+            return HOLD
+        cdef int room = transaction.find_room(session, raw, length)
+        if room != ROOM_NOW:
+            return WAIT if room == ROOM_LATER else HOLD
+        transaction.open(session, raw, length)
+        return transaction.join_bundle(session)
+
     cdef Output *take(self, int32_t shard, const PartHeader *chunk, const char *data) except? NULL:
         cdef Coordination transaction = None
         if chunk.client < len(self.transactions):
             transaction = <Coordination>self.transactions[chunk.client]
-        if unlikely(transaction is None):
+        if transaction is None:
+            if chunk.client == self.bundler.slot and self.bundler.take(shard, chunk):
+                return NULL
             raise EnvelopeError(f"reply for unknown client {chunk.client}")
         transaction.prefetch_following()
         cdef Participant *participant = transaction.find(shard)
@@ -1341,7 +1520,7 @@ cdef class Coordinator:
     cdef int shard_down(self, int32_t shard) except -1:
         for transaction in filter(None, self.transactions):
             (<Coordination>transaction).shard_down(shard)
-        return 0
+        return self.bundler.shard_down(shard, self.debts if self.logged else None)
 
     def give_up(self):
         """Abort the transactions that wait for an unavailable shard. O(clients + transactions)"""
@@ -1350,6 +1529,7 @@ cdef class Coordinator:
         self.wake()
 
     cdef int wake(self) except -1:
+        self.journal_queue.wake()
         while self.waiting and has_room(self, POLICY_INTERLEAVE):
             resume_waiting(self.waiting.popleft())
         while self.long_waiting and len(self.long_reads) < LONG_READS_MAX:
@@ -1382,6 +1562,8 @@ cdef class Coordinator:
             transaction.was_used = False
             transaction = transaction.next
         self.scratch.clear()
+        if self.open == 0:
+            freed += self.spreader.trim() + self.bundler.trim()
         return freed
 
     def check(self):
@@ -1390,6 +1572,7 @@ cdef class Coordinator:
         cdef Participant *participant
         cdef uint32_t open = 0, reading = 0, pending
         idle = set()
+        self.bundler.check()
         while transaction is not None:
             assert transaction not in idle and not transaction.is_open
             idle.add(transaction)
@@ -1397,7 +1580,7 @@ cdef class Coordinator:
         for transaction in filter(None, self.transactions):
             assert self.transactions[transaction.slot] is transaction
             assert self.batches.slots[transaction.slot] == NULL
-            pending = transaction.is_merging
+            pending = transaction.is_merging + transaction.is_bundled
             for participant in transaction.participants[:transaction.count]:
                 assert participant.pending == (participant.awaited + participant.blocks > 0)
                 pending += participant.pending

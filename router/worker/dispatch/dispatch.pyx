@@ -16,6 +16,7 @@ from sessions.push.subscriptions import subscribe_message
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
+from actors.ipc.contention cimport contention_in
 from actors.ipc.mailbox cimport Link
 from actors.ipc.move_targets cimport clear_row
 from actors.ipc.rounds cimport Rounds
@@ -30,6 +31,7 @@ from protocol.resp cimport Span
 from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
+from router.worker.dispatch.bundler cimport may_follow
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
 from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
@@ -115,7 +117,8 @@ cdef class WorkerDispatcher(WorkerState):
     def join(self, Rounds rounds not None, int worker, uint32_t epoch):
         """Share one order with the other workers. Call this before anything is sent."""
         self.outbox = rounds.join(worker, epoch)
-        self.sequencer = rounds
+        self.sequencer = self.coordinator.bundler.rounds = rounds
+        self.coordinator.bundler.contention = contention_in(rounds.base, rounds.size)
         clear_row(move_targets(self), worker)
         (<Subscriptions>self.subscriptions).order.join(rounds, worker)
 
@@ -154,6 +157,7 @@ cdef class WorkerDispatcher(WorkerState):
         if unlikely(some_move_is_blocked(self)) and guard_command(self, session, spec, raw):
             return WAIT
         cdef CommandHeader *header = &self.headers[self.run_count]
+        cdef int followed
         cdef int32_t shard = route(self, session, spec, raw, length, header)
         if unlikely(shard == KEYLESS):
             shard = route_keyless(self, session, spec, raw)
@@ -182,6 +186,10 @@ cdef class WorkerDispatcher(WorkerState):
                     session._refuse(spec.id, OUT_OF_MEMORY)
                     return TAKEN
                 return HOLD if stops else self.coordinator.begin(session, spec, raw)
+            if unlikely(may_follow(self.coordinator.bundler, session)) and not stops:
+                followed = self.coordinator.follow(session, header, raw)
+                if followed != HOLD:
+                    return followed
             if unlikely(must_wait(self, session, shard) and session.pinned < 0):
                 return HOLD
             if unlikely(not self.shards[shard].up or some_are_busy(self)) and refuse_if_unavailable(

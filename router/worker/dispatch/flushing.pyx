@@ -11,6 +11,7 @@ from protocol.envelope cimport (
 from shards.series_tables.link_windows cimport end_routing, is_flush_awaited
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from router.worker.dispatch.batches cimport ShardState, mark_due
+from router.worker.dispatch.bundler cimport Bundler
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
 from router.worker.dispatch.shard_set cimport shard_after, shard_remove
 from router.worker.dispatch.slot_marks cimport begin_marks, end_marks
@@ -31,7 +32,7 @@ cdef bint send_batches(WorkerState worker) except -1:
         worker.on_flush()
     cdef bint due = send_round(worker, worker.is_urgent or is_flush_awaited())
     worker.is_urgent = False
-    if next_filled(worker, -1) < 0:
+    if next_filled(worker, -1) < 0 and worker.coordinator.bundler.size == 0:
         end_routing()
     for shard in sorted(worker.cancels) if worker.cancels else ():
         if worker.shards[shard].batch.used == 0:
@@ -47,7 +48,7 @@ cdef int limit_round(WorkerState worker, Session session) except -1:
     """
     if session.slot != worker.last_client and session.pinned < 0:
         worker.last_client = session.slot
-        if unlikely(worker.batched_bytes > COPY_BYTES_MAX // 2):
+        if unlikely(worker.batched_bytes + worker.coordinator.bundler.size > COPY_BYTES_MAX // 2):
             worker.receive_due |= send_round(worker, True)
     return 0
 
@@ -112,6 +113,15 @@ cdef int64_t number_round(WorkerState worker, bint group_leaves) noexcept:
     return position
 
 
+cdef bint is_bundle_due(WorkerState worker, Bundler bundler) except -1:
+    """Whether the open bundle should leave. As for a batch, busy shards let it grow."""
+    cdef int32_t shard = shard_after(&bundler.shards, -1, worker.shard_count)
+    while shard >= 0 and worker.shards[shard].messages_in_flight and (
+            bundler.parts[shard].used < worker.batch_bytes_kept_max):
+        shard = shard_after(&bundler.shards, shard, worker.shard_count)
+    return shard >= 0
+
+
 cdef bint send_round(WorkerState worker, bint urgent) except -1:
     """Send the batches that need not wait, or all if `urgent`; whether `receive` is due."""
     cdef bint due = False, leaves = False, group_leaves = False
@@ -123,7 +133,10 @@ cdef bint send_round(WorkerState worker, bint urgent) except -1:
         leaves |= state.leaves
         group_leaves |= state.leaves and state.coupled
         i = next_filled(worker, i)
-    if not leaves:
+    if unlikely(worker.coordinator.bundler.size) and (
+            leaves or urgent or is_bundle_due(worker, worker.coordinator.bundler)):
+        worker.coordinator.bundler.seal()       # which couples all batches
+    elif not leaves:
         return False
     cdef int64_t position = number_round(worker, group_leaves)
     i = next_filled(worker, -1)

@@ -20,6 +20,7 @@ from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport await_replies, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
+from router.worker.dispatch.bundler cimport may_follow
 from router.worker.dispatch.flushing cimport limit_round
 from router.worker.dispatch.rerouting cimport in_backoff
 from router.worker.dispatch.routing cimport (
@@ -37,6 +38,12 @@ from sessions.core.session cimport (
 cdef enum:
     WATCH_LOST = -3  # in place of a shard: a watched key has moved
     SCRATCH_KEEP_BYTES = 4096
+
+cdef enum:                      # among a queue's command flags: why it is `mixed`
+    HAS_SPREAD = 1 << 29        # a command that the coordinator can spread over its shards
+    NEEDS_HOST = 1 << 30        # any other
+
+assert max(F) < HAS_SPREAD
 
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
 cdef uint32_t FLAG_LINKED = F.LINKED
@@ -68,6 +75,10 @@ cdef int queue_command(WorkerState worker, Session session, const CommandSpec *s
         shard = route(worker, session, spec, raw, length, &header)
         if shard < 0 and shard != KEYLESS:
             queue.mixed = True
+            if worker.coordinator.spreader.can_spread(spec, worker.scan.argc):
+                queue.flags |= HAS_SPREAD
+            else:
+                queue.flags |= NEEDS_HOST
         elif header.key_offset:
             if refuse_if_unavailable(worker, session, spec.id, shard, False):
                 return HOLD
@@ -76,6 +87,7 @@ cdef int queue_command(WorkerState worker, Session session, const CommandSpec *s
         queue.note_shard(MANY_SHARDS)   # the coordinator plans it
     else:
         queue.mixed = True
+        queue.flags |= NEEDS_HOST
     for span in worker.scan.spans[:worker.scan.argc]:
         argument_bytes += sizeof(void *) + span.length
     queue.add(&header, raw, spec.flags, argument_bytes)
@@ -92,8 +104,13 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
         queue.mixed = True
     if unlikely(queue.flags & FLAG_LINKED) and not worker.single and worker.gate is None:
         queue.mixed |= uses_links(worker, queue)
-    if queue.mixed or queue.rechecks or worker.open_slots is not None:
+    if queue.rechecks or worker.open_slots is not None:
         return HOLD
+    if queue.mixed:
+        if (queue.flags & (HAS_SPREAD | NEEDS_HOST | FLAG_SCRIPT | FLAG_LINKED) != HAS_SPREAD
+                or session.watched):
+            return HOLD
+        shard = MANY_SHARDS
     if unlikely(worker.feed.on) and session.watched:
         return HOLD     # MONITOR shows the block only if it runs, which only the shard knows
     limit_round(worker, session)
@@ -112,6 +129,12 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
         elif submitted == HOLD:
             queue.mixed |= has_keyless(queue)   # a batch cannot split these by shard
         return submitted
+    if shard >= 0 and may_follow(worker.coordinator.bundler, session) and not session.watched:
+        submitted = worker.coordinator.follow(session, NULL, NULL)
+        if submitted == TAKEN:
+            session.end_multi()
+        if submitted != HOLD:
+            return submitted
     if shard == NO_SHARD:
         if queue.count == 0:
             session.end_multi()

@@ -22,6 +22,7 @@ from protocol.oversize cimport PART_OVERSIZE
 from protocol.part_times cimport SlowCommand, executed_ns, slow_commands, slow_count
 from protocol.reply_pieces cimport unread_bytes
 from router.worker.dispatch.batches cimport ShardState, mark_due
+from router.worker.dispatch.bundler cimport bundler_ms
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
 from router.worker.dispatch.move_guard cimport unlink_command
@@ -121,6 +122,7 @@ cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
     while link.receive(&message):
         worker.shards[shard].stuck = False    # before the supervisor has found out
         worker.coordinator.answered_ms[shard] = worker.now_ms
+        worker.coordinator.bundler.alive_ms[shard] = bundler_ms(worker.coordinator.bundler)
         worker.shards[shard].bytes_read += message.size
         received += message.size
         try:

@@ -8,12 +8,11 @@ from libc.stdint cimport int64_t, uint32_t
 
 from protocol.envelope cimport CommandHeader
 from protocol.table cimport NativeTable
-from sessions.buffers.queue cimport CommandQueue
 
 # A byte per command ID, which says where the command has its relative TTL.
 cdef bytes ttl_syntaxes(NativeTable table)
-# Whether a command starts a TTL of at most `ms_max`.
-cdef bint sets_ttl(CommandQueue queue, const char *syntaxes, int64_t ms_max) noexcept
+# Whether a command starts a TTL of at most `ms_max`. `syntax` is its byte, which is not 0.
+cdef bint starts_ttl(const char *raw, char syntax, int64_t ms_max) noexcept
 # Whether these commands may start a TTL, and their effect may depend on which keys have expired.
 cdef bint needs_own_time(const CommandHeader *headers, uint32_t count, const char *raw,
                          const char *syntaxes) noexcept

@@ -9,7 +9,6 @@ from libc.string cimport strncasecmp
 from protocol.envelope cimport CommandHeader
 from protocol.numbers cimport parse_int64
 from protocol.table cimport NativeTable
-from sessions.buffers.queue cimport CommandQueue
 
 cdef enum Syntax:
     NO_TTL
@@ -36,11 +35,12 @@ cdef bytes ttl_syntaxes(NativeTable table):
     return bytes(syntaxes)
 
 
-cdef bint has_ttl(const char *raw, char syntax, int64_t ms_max) noexcept:
+cdef bint starts_ttl(const char *raw, char syntax, int64_t ms_max) noexcept:
     """`raw` is valid RESP. A value that looks like an option only causes needless locks."""
     cdef char *at = NULL
     cdef long index, length, count = strtol(raw + 1, &at, 10)
     cdef int64_t ttl = 0, unit_ms = 0
+    syntax &= ~OVERWRITES
     if syntax == OPTION and count < 4:
         return False
     for index in range(count if syntax == OPTION else min(count, 3)):
@@ -57,18 +57,6 @@ cdef bint has_ttl(const char *raw, char syntax, int64_t ms_max) noexcept:
         elif length == 2 and strncasecmp(at, b"PX", 2) == 0:
             unit_ms = 1
         at += length
-    return False
-
-
-cdef bint sets_ttl(CommandQueue queue, const char *syntaxes, int64_t ms_max) noexcept:
-    cdef const CommandHeader *header
-    cdef const char *raw = queue.raw.data
-    cdef char syntax
-    for header in (<const CommandHeader *>queue.headers.data)[:queue.count]:
-        syntax = syntaxes[header.id] & ~OVERWRITES
-        if syntax != NO_TTL and has_ttl(raw, syntax, ms_max):
-            return True
-        raw += header.length
     return False
 
 

@@ -7,6 +7,7 @@ from libc.string cimport memcmp
 
 from actors.ipc.delegations cimport MARKING, Delegations, WorkerRow, delegations_in, shared_store
 from actors.ipc.page cimport atomic_load, atomic_store
+from protocol.bundles cimport first_member, is_bundle, run_after
 from protocol.confined cimport is_confined
 from protocol.envelope cimport (
     RUN_BULK, RUN_COMMIT, RUN_LOCKS, RUN_RELEASE, CommandHeader, RequestHeader, RunHeader, run_head,
@@ -86,9 +87,15 @@ cdef bint mark_run(WorkerState worker, WorkerRow *row, const RunHeader *run,
     """False if it may use any key."""
     cdef const CommandHeader *headers = <const CommandHeader *>(<const char *>run + run_head(run))
     cdef const char *raw = <const char *>(headers + run.commands)
+    cdef const RunHeader *member
     cdef uint32_t i
     if run.flags & (RUN_COMMIT | RUN_RELEASE) and not run.flags & RUN_LOCKS:
         return True             # its lock request was marked, and is not settled yet
+    if is_bundle(run):
+        member = first_member(run)
+        while member != run_after(run) and mark_run(worker, row, member, position):
+            member = run_after(member)
+        return member == run_after(run)
     if run.flags & RUN_BULK or (run.watches and not is_confined(run)):
         return False
     for i in range(run.commands):

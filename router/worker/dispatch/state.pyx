@@ -23,6 +23,7 @@ from protocol.slots cimport SLOTS
 from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, ShardState, describe_client, mark_due
 from router.worker.dispatch.bulk cimport BULK_BYTES
+from router.worker.dispatch.bundler cimport seal_before
 from router.worker.dispatch.coordinator cimport Coordinator
 from router.worker.dispatch.short_ttls cimport needs_own_time
 from sessions.buffers.queue cimport CommandQueue
@@ -154,6 +155,7 @@ cdef class WorkerState(Batches):
         cdef ShardState *state = &self.shards[shard]
         cdef RunHeader run
         cdef TransactionHeader label
+        seal_before(self.coordinator.bundler, session)
         describe_client(&run, session)
         run.client = session.slot
         run.sequence = session.ring.tail

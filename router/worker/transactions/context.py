@@ -18,6 +18,7 @@ from sessions.host.barriers import Barriers
 
 TRANSACTIONS_MAX: Final = 1024
 """The limit on a worker's open transactions. Further ones wait before requesting locks."""
+BUNDLE_POLL_SECONDS: Final = 0.005
 
 
 class LockRequester(Protocol):
@@ -71,6 +72,8 @@ class TransactionContext:
         """
         if self.commits:
             await asyncio.wait(set(self.commits))
+        while self.coordinator.bundler.recovering:  # noqa: ASYNC110
+            await asyncio.sleep(BUNDLE_POLL_SECONDS)
         debts = self.coordinator.debts
         return debts is not None and debts.take_new_doubt()
 

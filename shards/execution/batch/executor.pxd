@@ -5,6 +5,7 @@ from libc.stdint cimport int64_t, uint16_t, uint32_t
 from actors.ipc.unread cimport UnreadInput
 from protocol.envelope cimport ReadHeader, RunHeader
 from shards.execution.batch.answers cimport Answers
+from shards.execution.batch.bundles cimport Bundles
 from shards.execution.batch.inbox cimport Inbox, Source
 from shards.execution.batch.parked cimport ParkedRuns
 from shards.execution.call.runner cimport Runner
@@ -23,6 +24,7 @@ cdef class Executor:
     cdef readonly Locks locks
     cdef readonly dict transactions     # id -> Transaction whose locks were granted
     cdef ParkedRuns parked
+    cdef readonly Bundles bundles
     cdef Store *store                   # the runner's
     cdef readonly uint32_t epoch
     cdef Inbox inbox

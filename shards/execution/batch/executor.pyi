@@ -4,6 +4,7 @@ from typing import Any, final
 from actors.ipc.mailbox import Link
 from actors.ipc.rounds import Rounds
 from shards.execution.batch.answers import Answers
+from shards.execution.batch.bundles import Bundles
 from shards.execution.call.runner import Runner
 from shards.execution.call.serving import Serving
 from shards.execution.state.locks import Locks, Ticket
@@ -24,6 +25,8 @@ class Executor:
     def has_more(self) -> bool: ...
     @property
     def answers(self) -> Answers: ...
+    @property
+    def bundles(self) -> Bundles: ...
     def lock_alone(self, owner: Callable[[Ticket], object]) -> Ticket: ...
     def lock_reads(self, owner: Callable[[Ticket], object]) -> Ticket: ...  # others may still read
     def lock_keys(

@@ -15,15 +15,18 @@ still execute: others may wait for what only they can end.
 from operator import itemgetter
 
 from actors.ipc.rounds import port_receiver
+from persistence.commit.debts import WAITING
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 
+from actors.ipc.contention cimport Contention, contention_in
 from actors.ipc.mailbox cimport Link
 from actors.ipc.rounds cimport Rounds
 from actors.ipc.unread cimport UnreadInput
+from protocol.bundles cimport is_bundle
 from protocol.envelope cimport (
     MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE,
     RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TO_PATTERN, TRANSACTION_COUNTER_BITS,
@@ -43,7 +46,7 @@ from shards.execution.batch.parked cimport (
 from shards.execution.call.delegates cimport Delegates, has_offers, must_publish
 from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
-from shards.execution.state.waiting cimport Transaction, commands_of, headers_of
+from shards.execution.state.waiting cimport Transaction, commands_of, headers_of, label_of
 from shards.lane.channels cimport Channels
 from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
@@ -133,6 +136,7 @@ cdef class Executor:
         self.epoch = epoch
         self.answers = Answers(runner, epoch)
         self.parked = ParkedRuns(self.answers)
+        self.bundles = Bundles(self.parked)
         self.serving = self.answers.serving
         self.watches = self.answers.watches
         self.tracking = self.answers.tracking
@@ -144,6 +148,9 @@ cdef class Executor:
 
     def join(self, Rounds rounds not None, int shard):
         """Admit requests in the order of `rounds`. Call this before `add_links`."""
+        cdef Contention *contention = contention_in(rounds.base, rounds.size) + shard
+        memset(contention, 0, sizeof(Contention))
+        self.bundles.contention = self.serving.table.contention = contention
         self.inbox.join(rounds, shard, self.epoch)
         delegates_of(self).join(rounds, shard, self.epoch)
         self.runner.timeline = rounds.timeline(self.runner.clock)
@@ -177,6 +184,7 @@ cdef class Executor:
         if source.outbox != NULL:
             delegates_of(self).forget_worker(source.worker)
         self.inbox.remove(link)
+        self.bundles.forget_link(link)
         self.parked.remove_links(link)
         self.receive_deliveries()
         self.watches.forget_link(link)
@@ -223,13 +231,16 @@ cdef class Executor:
 
     def open_transactions(self, uint64_t coordinator):
         """{id: its number if it is committed, else 0} of those that a coordinator's incarnation has
-        left here. O(transactions)
+        left here. A bundle that has yet to execute has WAITING instead. O(transactions)
         """
-        return {
-            id: transaction.number if transaction.committed else 0
-            for id, transaction in self.transactions.items()
-            if id >> TRANSACTION_COUNTER_BITS == coordinator
-        }
+        cdef bytes run
+        found = dict.fromkeys(self.bundles.waiting(), WAITING)
+        for _, run in self.orphans:
+            if is_bundle(<const RunHeader *><char *>run):
+                found[label_of(<const RunHeader *><char *>run).id] = WAITING
+        for id, transaction in self.transactions.items():
+            found[id] = transaction.number if transaction.committed else 0
+        return {id: found[id] for id in found if id >> TRANSACTION_COUNTER_BITS == coordinator}
 
     def adopt(self, list runs not None):
         """Take over the (position, run) pairs in a dead worker's journal. `remove_links` follows.
@@ -245,11 +256,15 @@ cdef class Executor:
         self.orphans.sort(key=itemgetter(0))
 
     cdef int _admit_orphans(self, int64_t before) except -1:
+        cdef bytes run
         while self.orphans and self.orphans[0][0] < before:
             position, run = self.orphans.pop(0)
             self.store.position = max(self.store.position, <int64_t>position)
             self.locks.position = max(self.locks.position, <int64_t>position)
-            self.parked.adopt_write(run)
+            if is_bundle(<const RunHeader *><char *>run):
+                self.bundles.adopt(<const RunHeader *><char *>run, position)
+            else:
+                self.parked.adopt_write(run)
         return 0
 
     def complete(self, transactions, times=()):
@@ -267,7 +282,7 @@ cdef class Executor:
     def end_transactions(self, ids):
         """Let go of what these have locked; what is held of them is forgotten. O(locks)"""
         for id in ids:
-            if id in self.transactions:
+            if not self.bundles.end(id) and id in self.transactions:
                 if not self.transactions[id].committed and self.runner.context.scripts is not None:
                     discard_function_runs(self.runner.context.scripts.functions)
                 self.serving.end_transaction(self.transactions.pop(id))
@@ -306,7 +321,7 @@ cdef class Executor:
     @property
     def unfinished(self):
         """How many runs are parked, or are long reads."""
-        return len(self.parked.long_reads.readers) + sum(
+        return len(self.parked.long_reads.readers) + len(self.bundles.waiting()) + sum(
             [sum(map(len, (<Peer>peer).runs.values())) for peer in self.answers.peers])
 
     @property
@@ -390,6 +405,8 @@ cdef class Executor:
                 self.answers.send()
             if unlikely(must_publish(delegates_of(self))):
                 settle(self)
+            if unlikely(self.locks.tickets or self.bundles.locked_since_ms):
+                self.bundles.publish_lock_age()
         finally:
             self.answers.outgoing.end()
         if unlikely(len(self.parked.long_reads.readers) > 0):
@@ -632,7 +649,10 @@ cdef class Executor:
                         if count:
                             break           # what is gathered comes first
                         self._reach(run)
-                        self.parked.run_or_park(link, run)
+                        if is_bundle(run):
+                            self.bundles.take(link, run, self.round_position)
+                        else:
+                            self.parked.run_or_park(link, run)
                         cursor += run_size(run)
                         continue
                     header = headers_of(run)

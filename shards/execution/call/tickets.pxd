@@ -15,3 +15,6 @@ cdef Ticket ticket_of_command(Runner runner, const CommandHeader *header, const 
 # Commands that execute atomically. The `watched` keys are shared.
 cdef Ticket ticket_of_block(Runner runner, const CommandHeader *headers, uint32_t count,
                             const char *raw, list watched, owner)
+# Add the commands of another block to such a ticket.
+cdef void add_block(Runner runner, Ticket ticket, const CommandHeader *headers, uint32_t count,
+                    const char *raw) noexcept

@@ -70,10 +70,15 @@ cdef Ticket ticket_of_command(Runner runner, const CommandHeader *header, const 
 cdef Ticket ticket_of_block(Runner runner, const CommandHeader *headers, uint32_t count,
                             const char *raw, list watched, owner):
     cdef Ticket ticket = new_ticket(MODE_SHARES, owner)
-    cdef uint32_t i
     for key in watched or ():
         add_key(ticket, runner.shard.store, key, len(key), False)
+    add_block(runner, ticket, headers, count, raw)
+    return ticket
+
+
+cdef void add_block(Runner runner, Ticket ticket, const CommandHeader *headers, uint32_t count,
+                    const char *raw) noexcept:
+    cdef uint32_t i
     for i in range(count):
         add_command(runner, ticket, &headers[i], raw, True)
         raw += headers[i].length
-    return ticket

@@ -22,6 +22,7 @@ Adding and removing costs O(keys + log(waiters)). Nothing here knows commands.
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
+from actors.ipc.contention cimport Contention
 from protocol.envelope cimport CommandHeader, RunHeader
 from shards.keyspace.entry cimport Entry
 from shards.keyspace.keyspace cimport Keyspace
@@ -76,6 +77,7 @@ cdef struct BlockingTable:
     uint32_t key_size
     uint32_t key_count          # keys that somebody waits for, and those that are noted
     uint32_t waited_keys        # that somebody waits for
+    Contention *contention      # where those are published; or NULL
     uint32_t removal_keys       # and of those, for its removal as well
     Pool pool                   # of the two trees
     uint64_t bytes              # the pool's total

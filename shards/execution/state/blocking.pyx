@@ -5,6 +5,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset
 
+from actors.ipc.contention cimport count_awaited
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, unlikely
 from protocol.slots cimport key_slot
 from shards.keyspace.entry cimport Entry, entry_type
@@ -205,7 +206,9 @@ cdef void blocking_queue(BlockingTable *table, Waiter *waiter, const char *key, 
         place.next.previous = place
     else:
         queue.last = place
-    table.waited_keys += queue.waiters == 0
+    if queue.waiters == 0:
+        table.waited_keys += 1
+        count_awaited(table.contention, key_of(queue), queue.length, 1)
     queue.waiters += 1
     if waiter.on_removal:
         if queue.on_removal == 0:
@@ -256,6 +259,7 @@ cdef void leave_queue(BlockingTable *table, Place *place) noexcept nogil:
     place.queue = NULL
     if queue.waiters == 0:
         table.waited_keys -= 1
+        count_awaited(table.contention, key_of(queue), queue.length, -1)
         if not queue.ready and not queue.pinned:
             drop_queue(table, queue)
 

@@ -7,7 +7,7 @@
 Contract
 1. A ticket holds or waits for all of its keys, each of which has one queue in the order of requests.
    At its front are those that hold the key: one alone, or any number that share it. Nobody who waits
-   is overtaken on a key.
+   is overtaken on a key. Tickets of one `chain` hold a key together, and exclude all others.
 2. Every ticket also has a mode for the shard as a whole, with a queue of its own: SHARES (it reads
    keys), CHANGES (it changes some), READS_ALL (KEYS, DBSIZE: beside SHARES only), ALONE (FLUSHALL,
    SWAPDB). A command without a ticket counts as SHARES or CHANGES while it runs.
@@ -40,6 +40,7 @@ cdef struct Want:
     uint16_t slot
     uint8_t alone
     uint8_t held
+    uint16_t chain              # see shards/execution/batch/bundles; 0: none
     Want *before                # in the key's queue, while it waits there
     Want *after
     void *ticket                # borrowed: whose it is
@@ -47,6 +48,7 @@ cdef struct Want:
 cdef struct KeyLock:            # a key that somebody holds or wants
     uint64_t hash
     uint32_t holders
+    uint16_t chain              # theirs
     size_t holder               # the XOR of their tickets' addresses
     bint alone                  # the one holder holds it alone
     Want *first                 # who waits, first come first served

@@ -7,13 +7,14 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
-from protocol.native cimport out_of_memory
+from protocol.native cimport out_of_memory, prefetch
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.keyspace cimport Keyspace, Store, store_hash
 
 cdef enum:
     KEYS_SIZE_MIN = 64          # a power of two
-    KEYS_SIZE_KEPT = 4096       # a larger table is given back once it is empty
+    PREFETCH_DISTANCE = 8       # keys of one ticket
+    KEYS_SIZE_KEPT = 8192       # a larger table is given back once it is empty
 
 SHARES = MODE_SHARES
 CHANGES = MODE_CHANGES
@@ -106,15 +107,16 @@ cdef inline bint is_used(const KeyLock *lock) noexcept:
     return lock.holders != 0 or lock.first != NULL
 
 
-cdef inline bint admits(const KeyLock *lock, bint alone) noexcept:
+cdef inline bint admits(const KeyLock *lock, bint alone, uint16_t chain) noexcept:
     """Whether the next one in the queue may hold the key beside those who do."""
-    return lock.holders == 0 or not (alone or lock.alone)
+    return lock.holders == 0 or not (alone or lock.alone) or (chain != 0 and chain == lock.chain)
 
 
 cdef inline void hold(KeyLock *lock, Want *want) noexcept:
     lock.holders += 1
     lock.holder ^= <size_t>want.ticket
     lock.alone = want.alone
+    lock.chain = want.chain
     want.held = True
 
 
@@ -159,6 +161,14 @@ cdef inline KeyLock *probe(Locks locks, uint64_t hash) noexcept:
     while is_used(&locks.keys[at]) and locks.keys[at].hash != hash:
         at = (at + 1) & mask
     return &locks.keys[at]
+
+
+cdef inline Want *want_at(Locks locks, Ticket ticket, uint32_t index) noexcept:
+    """Also prefetches for a later key, so that the cache misses of a large ticket overlap."""
+    cdef const Want *later = ticket.wants + min(index + PREFETCH_DISTANCE, ticket.count - 1)
+    prefetch(&locks.keys[later.hash & (locks.keys_size - 1)])
+    prefetch(&locks.by_slot[later.slot])
+    return ticket.wants + index
 
 
 cdef int resize(Locks locks, uint32_t size) except -1:
@@ -271,7 +281,7 @@ cdef class Locks:
 
     cdef bint key_blocks(self, uint64_t hash, bint alone) noexcept:
         cdef const KeyLock *lock = self.find(hash)
-        return lock != NULL and (lock.first != NULL or not admits(lock, alone))
+        return lock != NULL and (lock.first != NULL or not admits(lock, alone, 0))
 
     cdef bint concerns(self, uint64_t hash) noexcept:
         """Whether a ticket holds or wants a key."""
@@ -323,7 +333,8 @@ cdef class Locks:
         cdef Want *want
         cdef uint32_t i
         assert not ticket.requested
-        merge_duplicates(ticket)
+        if ticket.count and not ticket.wants[0].chain:      # a chain may hold a key many times
+            merge_duplicates(ticket)
         while (self.keys_used + ticket.count) * 2 > self.keys_size:
             resize(self, self.keys_size * 2)         # nothing fails from here on
         ticket.requested = True
@@ -339,13 +350,13 @@ cdef class Locks:
             self.wanting[ticket.mode] += 1
             ticket.missing += 1
         for i in range(ticket.count):
-            want = &ticket.wants[i]
+            want = want_at(self, ticket, i)
             want.ticket = <void *>ticket
             self.by_slot[want.slot] += 1
             lock = probe(self, want.hash)
             lock.hash = want.hash
             self.keys_used += not is_used(lock)
-            if lock.first == NULL and admits(lock, want.alone):
+            if lock.first == NULL and admits(lock, want.alone, want.chain):
                 hold(lock, want)
             else:
                 queue_last(lock, want)
@@ -423,16 +434,16 @@ cdef class Locks:
         if ticket.missing:
             self.waiting.discard(ticket)
         for i in range(ticket.count):
-            want = &ticket.wants[i]
+            want = want_at(self, ticket, i)
             self.by_slot[want.slot] -= 1
-            lock = self.find(want.hash)
+            lock = probe(self, want.hash)
             if want.held:
                 want.held = False
                 lock.holders -= 1
                 lock.holder ^= <size_t>want.ticket
             else:
                 leave_queue(lock, want)
-            while lock.first != NULL and admits(lock, lock.first.alone):
+            while lock.first != NULL and admits(lock, lock.first.alone, lock.first.chain):
                 next_one = lock.first
                 leave_queue(lock, next_one)
                 hold(lock, next_one)
@@ -521,7 +532,7 @@ cdef class Locks:
             used += 1
             assert self.find(lock.hash) == lock
             assert len(held.get(lock.hash, ())) == lock.holders
-            assert lock.holders == 1 or not any(held.get(lock.hash, ()))
+            assert lock.holders == 1 or lock.chain or not any(held.get(lock.hash, ()))
             want = lock.first
             assert want == NULL or want.before == NULL
             while want != NULL:
