@@ -127,3 +127,46 @@ SCRIPTED = (
         tuple(command.replace("q:", "bull:mail:") for command in QUEUE),
     ),
 )
+# Batch jobs and cache warm-ups, which saturate one core. bench/durable.py runs these.
+PIPELINES = (
+    Workload("set-p64", "`SET`", (SET,), 64),
+    Workload("mset-p16", "`MSET` of 10 keys", (MSET,), 16),
+    Workload("mset-p64", "`MSET` of 10 keys", (MSET,), 64),
+    Workload("mset-600b-p4", "`MSET` of 600-byte values", (MSET.replace(VALUE, "v" * 600),), 4),
+    Workload("mget-p16", "`MGET` of 10 keys", ("MGET " + " ".join(TEN_KEYS),), 16, preload=True),
+    Workload(
+        "unlink-p32",
+        "`SET`, and `UNLINK` of 10 keys",
+        (f"SET k:@a {VALUE}", "UNLINK " + " ".join(TEN_KEYS)),
+        32,
+    ),
+    Workload(
+        "multi-p32",
+        "`MULTI` with one hot key",
+        ("MULTI", f"HSET user:@a name {VALUE}", "ZADD by-name 1 @a", "EXPIRE user:@a 600", "EXEC"),
+        32,
+    ),
+    Workload(
+        "multi-counters-p32",
+        "`MULTI` with three counters",
+        ("MULTI", "INCR day:@a", "INCR hour:@b", "INCR page:@c", "EXEC"),
+        32,
+    ),
+    Workload(
+        "multi-of-msets",
+        "`MULTI` with two `MSET`s and a `DEL`, of 10 keys each",
+        (
+            "MULTI",
+            MSET,
+            MSET.replace("k:", "j:"),
+            "DEL " + " ".join(TEN_KEYS).replace("k:", "old:"),
+            "EXEC",
+        ),
+    ),
+    Workload(
+        "lua-and-get-p16", "Lua rate limiter and `GET`", (f'EVAL "{RATE_LIMIT}" 1 rl:@a', GET), 16
+    ),
+    Workload(
+        "rename-p16", "`SET` and `RENAME`", (f"SET tmp:@a@b {VALUE}", "RENAME tmp:@a@b k:@a"), 16
+    ),
+)
