@@ -14,8 +14,12 @@ from router.shape.traffic import Kind, Request, Sample
 
 # These costs are rounded measurements, and can only veto a split. Dependent requests have no price,
 # because theirs has no bound.
-EXEC_US: Final = 8.0
-"""The extra CPU time of an EXEC of independent commands that spans shards."""
+EXEC_US: Final = 0.5
+"""The extra CPU time of an EXEC of independent commands that spans shards.
+
+It is the same with the AOF or a replica (bench/durable.py). A sample does not show which blocks
+will take locks, as after WATCH, so those are left to the trial.
+"""
 COMMAND_US: Final = 0.1
 """The extra time for each command of any request that spans shards."""
 PART_US: Final = 0.5
@@ -63,7 +67,7 @@ class Forecast:
         self._dependent_us += work_us if request.kind is Kind.DEPENDENT else 0.0
         self._spanning[request.kind, slots] += request.weight
         self._spanning_us[slots] += extra_us
-        return work_us / slots if request.kind is Kind.SPLIT else work_us + extra_us
+        return work_us + extra_us if request.kind is Kind.DEPENDENT else work_us / slots
 
     def share(self, kind: Kind, shards: int) -> float:
         """Predict the fraction of all requests that are of type `kind` and span several shards.

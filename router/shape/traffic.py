@@ -17,7 +17,7 @@ class Kind(Enum):
     SPLIT = auto()
     """Each shard runs its part independently, as for MGET. Includes all single-key commands."""
     EXEC = auto()
-    """A MULTI/EXEC block of SPLIT commands, which may need locks and a second round trip."""
+    """A MULTI/EXEC block of SPLIT commands, which usually commits in one round trip too."""
     DEPENDENT = auto()
     """One shard's work depends on another's data, as for LMOVE or a script."""
 

@@ -56,6 +56,19 @@ def test_a_cache_spreads_over_the_spare_cpus():
     assert split(LARGE, BUSY, sample(cache())).shards == 11
 
 
+@pytest.mark.parametrize(
+    ("keys", "microseconds", "splits"),
+    [
+        ("day:@a hour:@b page:@c", 2, True),
+        ("user:@a by-name", 3.5, True),
+        ("a:@a b:@b", 0.3, False),
+    ],
+)
+def test_transactions_split_unless_coordination_outweighs_them(keys, microseconds, splits):
+    traffic = sample(flow(Kind.EXEC, keys, 600, microseconds))
+    assert (split(LARGE, BUSY, traffic, may_learn=False).shards > 1) == splits
+
+
 def test_unpipelined_clients_need_fewer_shards_than_workers():
     assert split(LARGE, replace(BUSY, worker_time=6), sample(cache())).shards == 7
 
