@@ -21,6 +21,7 @@ class Collector:
     is_urgent: bool
     outlasts_shards: bool
     has_gap: bool
+    lacks_rings: bool  # nothing is merged, because rings with earlier records have yet to come
     is_suspended: bool
     on_poll: Callable[[], None] | None
     def __init__(

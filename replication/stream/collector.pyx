@@ -59,6 +59,7 @@ cdef class Collector:
     cdef public object shards
     cdef public bint is_urgent  # acknowledged writes must reach the replicas before a failover
     cdef public bint is_suspended   # it takes rings, but reads nothing
+    cdef public bint lacks_rings    # likewise, because some with earlier records have yet to come
     cdef public bint outlasts_shards
     cdef public object on_poll  # called after each one, and before one for a wake-up; or None
     cdef object _poller         # watches the shards' connections; None: the loop does
@@ -176,7 +177,7 @@ cdef class Collector:
                 self._check(silent)
             if self._accepted or poll(&self._arrivals, 1, 0):
                 self._accept()
-            if self.is_suspended:
+            if self.is_suspended or self.lacks_rings:
                 return
             self.merger.keeps_cursors = self._on_merge is not None
             data = self.merger.merge(limit, self._defers())

@@ -74,12 +74,17 @@ class Stream:
     async def start(self) -> None:
         """Make all shards record their writes for the replication stream.
 
-        No cross-shard write may commit until this returns.
+        No cross-shard write may commit until this returns, unless the shards have recorded since
+        they started. Their rings then arrive one by one, and must be merged together.
         """
         try:
             if self.collector is None:
-                self._open()
+                from_boot = stream_path(self._directory).is_file()
+                self._open().lacks_rings = from_boot
             await self._ask({"op": "stream-switch", "on": True})
+            if self.collector is not None and self.collector.lacks_rings:
+                self.collector.lacks_rings = False
+                self.collector.poll()
         except (OSError, ControlFailure) as error:
             self._break(f"can't start the replication stream: {error}")
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -178,6 +179,24 @@ async def test_the_stream_ends_if_a_new_shard_cannot_find_it(rig: Rig) -> None:
     stream_path(rig.directory).unlink()
     rig.stream.topology_changed(3)
     assert "deleted" in rig.reasons[0]
+
+
+@with_rig
+async def test_records_from_boot_stay_in_order_while_the_rings_arrive(rig: Rig) -> None:
+    """Regression: the first ring was merged alone, so its writes overtook earlier bundles."""
+
+    async def attach_one_by_one(message: ToChild) -> None:
+        for shard in rig.shards:
+            shard.recording.follow()
+            rig.stream.collector.poll()
+
+    record_from_boot(rig.directory)
+    for number in (2, 1, 0):
+        rig.shards[number].recording.follow()
+        rig.write(number, "INCR", "key")
+    with patch.object(rig.stream, "_ask", attach_one_by_one):
+        await rig.stream.start()
+    assert rig.emitted == SELECT + b"".join(encode("INCR", f"key:{n}") for n in (2, 1, 0))
 
 
 @with_rig
