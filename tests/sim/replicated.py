@@ -279,6 +279,8 @@ class Server(World):
                 return self.replication.replicator.receive(message["status"])
             case "locate-replicator":
                 return await self.replication.replicator.locate(waits_path)
+            case "admit-primary":  # only a group or a migration refuses one
+                return ""
         assert message["op"] == "stream-switch"
         return await self.supervisor.ask(self.supervisor.shards, message)
 

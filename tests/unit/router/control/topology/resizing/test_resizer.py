@@ -97,7 +97,7 @@ def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
         configurator: Any = Configurator.__new__(Configurator)
         scheduler = configurator.scheduler = Scheduler()
         configurator.resizer = Resizer(Mock(), Mock(shards=[1, 2]), scheduler, *[Mock()] * 6)
-        configurator._check = lambda pairs, local, in_exec: dict(pairs)
+        configurator._check = lambda pairs, local, in_exec, inherited: dict(pairs)
         done: list[dict[str, int]] = []
 
         async def change(changes: dict[str, int], in_exec: bool, keeps_users: bool) -> None:
