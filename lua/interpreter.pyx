@@ -231,9 +231,14 @@ cdef void *allocate(void *owner, void *data, size_t before, size_t size) noexcep
     return fresh
 
 
+cdef bint is_early_check_due(Interpreter interpreter) noexcept:
+    """An interrupt advances a busy script's TIME, so that gets only the regular ones."""
+    return not interpreter.machine.flags & SCRIPT_BUSY and interpreter.caller.is_check_due()
+
+
 cdef void check_soon(Machine *m) noexcept with gil:
     """A few instructions can allocate a lot, so do not wait for the hook's next regular call."""
-    if (<Interpreter>m.owner).caller.is_check_due():
+    if is_early_check_due(<Interpreter>m.owner):
         lua_sethook(m.state, hook, LUA_MASKCOUNT, 1)
 
 
@@ -269,7 +274,7 @@ cdef bint is_interrupt_due(Interpreter interpreter) noexcept:
     if interpreter.instructions >= HOOK_INSTRUCTIONS:
         interpreter.instructions = 0
         return True
-    return interpreter.caller.is_check_due() or (
+    return is_early_check_due(interpreter) or (
         0 < interpreter.caller.deadline_ns <= clock_ns(CLOCK_MONOTONIC))
 
 

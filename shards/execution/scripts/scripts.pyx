@@ -639,7 +639,7 @@ cdef inline bint ends_after_call(ShardScripts scripts, Machine *m) noexcept:
     if likely(not scripts.is_check_due()):
         return False
     # Slow calls are no reason to leave a batch: they would be slower from a worker.
-    return scripts.interrupt(m) if scripts.attempt is None else scripts.check_memory() is not None
+    return scripts.is_killed(m) if scripts.attempt is None else scripts.check_memory() is not None
 
 
 cdef inline int begin_undo(ShardScripts scripts) except -1:
