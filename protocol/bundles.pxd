@@ -9,7 +9,7 @@ Each participant gets two runs (envelope.pxd), which have a TransactionHeader an
     BUNDLE_RELEASE  Its bytes are empty, or a SHARDIS.RELEASE with the parts that dead shards owe.
 
 A member's run has no TransactionHeader. Its `order` is its index in the bundle. Its last `bulk`
-bytes follow its commands, and are a Share with its key indexes (marks.pxd).
+bytes follow its commands, and have a SharedCommand for each one that replicas must get whole.
 """
 
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
@@ -29,6 +29,10 @@ cdef enum:
 cdef packed struct BundleHeader:
     uint32_t time_offset        # from the position of its round to the one whose time it has
     uint16_t chain              # the shard count if it is chained, else 0
+
+cdef packed struct SharedCommand:   # followed by a Share and its key indexes (marks.pxd)
+    uint32_t index              # among the commands of its run
+    uint32_t rank               # orders it within its request, alike on all shards
 
 
 cdef inline bint is_bundle(const RunHeader *run) noexcept nogil:

@@ -324,3 +324,5 @@ def test_an_exec_with_multi_key_commands_is_one_member(world):
     assert reply == b"*5\r\n+OK\r\n:3\r\n*4\r\n$1\r\n3\r\n$-1\r\n$1\r\n3\r\n$1\r\n3\r\n:2\r\n:2\r\n"
     assert bundles(world) == (1, 1)
     world.finish()
+    assert [b"MSET", A, b"1", B, b"2", A, b"3"] in world.stream
+    assert [b"UNLINK", C2, A, A] in world.stream

@@ -68,7 +68,7 @@ cdef class Bundler:
     # Whether a client may be blocked on a key among these RESP arguments.
     cdef bint may_wake(self, int32_t shard, const CommandHeader *header, const char *raw) noexcept
     cdef int join(self, Member member, Session session, bint is_follower) except -1
-    # Add a run of the newest member. The last `share_bytes` of `commands` are its Share.
+    # Add a run of the newest member. The last `share_bytes` of `commands` are its shares.
     cdef void add(self, int32_t shard, const RunHeader *run, CommandQueue commands,
                   uint32_t share_bytes) noexcept
     cdef int seal(self) except -1

@@ -17,7 +17,7 @@ from libc.string cimport memchr, memcmp, memset
 from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
-from protocol.bundles cimport BundleHeader
+from protocol.bundles cimport BundleHeader, SharedCommand
 from protocol.counters cimport COUNTER_START
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_PER_STREAM
 from protocol.envelope cimport (
@@ -48,6 +48,7 @@ from router.worker.dispatch.keyless cimport (
 )
 from router.worker.dispatch.long_replies cimport LongReply
 from router.worker.dispatch.short_ttls cimport starts_ttl, ttl_syntaxes
+from router.worker.dispatch.spreading cimport append_shares
 from router.worker.dispatch.stream_reads cimport (
     add_stream_read, count_streams, list_streams, match_streams,
 )
@@ -493,7 +494,7 @@ cdef class Coordination(Member):
         if watches:
             self.writes = True      # nothing may run before all shards have checked their watches
             session.end_watches()
-        elif locks and is_exec and self.is_contended():
+        elif locks and is_exec and (self.replicates_spreads() or self.is_contended()):
             return HOLD
         self.open(session, raw, length)
         if room == ROOM_NOW and not coordinator.is_volatile():
@@ -568,7 +569,8 @@ cdef class Coordination(Member):
         cdef Bundler bundler = self.coordinator.bundler
         cdef Participant *participant
         cdef CommandQueue commands
-        cdef uint32_t share_bytes
+        cdef SharedCommand only = SharedCommand(0, 0)
+        cdef size_t length
         bundler.join(self, session, not (self.writes and self.count > 1))
         self.phase = PHASE_ONLY
         cdef RunHeader run = self.run
@@ -580,13 +582,20 @@ cdef class Coordination(Member):
             participant.pending = True
             participant.awaited = 1 << PHASE_ONLY
             commands = self.subtransaction(participant)
-            share_bytes = self.share_bytes(participant)
-            if share_bytes:
+            length = commands.raw.used
+            if self.share_bytes(participant):
+                buffer_append(&commands.raw, &only, sizeof(only))
                 self.append_share(&commands.raw, participant)
+            elif self.replicates_spreads():
+                append_shares(&commands.raw, &self.spreads, self.items, participant.first)
             run.commands = commands.count
             run.bytes = commands.raw.used
-            bundler.add(participant.shard, &run, commands, share_bytes)
+            bundler.add(participant.shard, &run, commands, run.bytes - length)
         return TAKEN
+
+    cdef inline bint replicates_spreads(self) noexcept:
+        """Whether replicas need its spread commands whole, which only a bundle can provide."""
+        return self.spreads.used and self.writes and self.coordinator.replicated
 
     cdef int conclude(self, bint is_lost) except -1:
         self.is_bundled = False
@@ -679,9 +688,11 @@ cdef class Coordination(Member):
     cdef size_t journal_bytes(self, size_t length) noexcept:
         """An upper bound for its runs, with those of a new bundle around them."""
         cdef size_t overhead = sizeof(RunHeader) + sizeof(TransactionHeader)    # of each run
+        cdef size_t share = sizeof(SharedCommand) + sizeof(Share)
         if not self.coordinator.is_volatile():
-            overhead += sizeof(RunHeader) + sizeof(BundleHeader) + sizeof(Share)
-            length += self.item_count * sizeof(uint32_t)
+            overhead += sizeof(RunHeader) + sizeof(BundleHeader) + share
+            # The key indexes of spread commands take less than their originals in `length`.
+            length += self.item_count * (share if self.spreads.used else sizeof(uint32_t))
         if has_commands(self.policy):
             length = self.plan.bytes if self.is_planned else length
             length += self.item_count * sizeof(CommandHeader)

@@ -28,3 +28,7 @@ cdef class Spreader:
     cdef bytes merge(self, const Buffer *layout, Item *items, uint32_t *count, dict slow)
     # Free the buffers, and return their size.
     cdef size_t trim(self) noexcept
+
+# Append a SharedCommand (protocol/bundles) for each spread command among one shard's items.
+cdef void append_shares(Buffer *out, const Buffer *layout, const Item *items,
+                        const Item *first) noexcept

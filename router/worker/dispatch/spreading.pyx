@@ -10,11 +10,14 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t
 from libc.string cimport memchr, memset
 
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
+from protocol.bundles cimport SharedCommand
 from protocol.envelope cimport CommandHeader
+from protocol.marks cimport SHARE_TAG, Share
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
 from protocol.reply cimport reply_header, reply_integer
 from protocol.slots cimport key_slot
+from protocol.table cimport LOG_VERBATIM
 from router.worker.dispatch.keyless cimport Slice
 from shards.lane.records cimport read_length
 
@@ -120,6 +123,36 @@ cdef void spread_command(Spreader spreader, uint16_t id, const char *at, uint32_
         (<uint32_t *>(spread + 1))[i] = pieces[batches.owner[keys[i].header.slot]].index
 
 
+cdef void append_share(Buffer *out, const Spread *spread, uint32_t piece) noexcept:
+    cdef Share share = Share(SHARE_TAG, spread.keys, 0)
+    cdef size_t at = out.used
+    cdef uint32_t key
+    buffer_append(out, &share, sizeof(share))
+    for key in range(spread.keys):
+        if (<const uint32_t *>(spread + 1))[key] == piece:
+            buffer_append(out, &key, sizeof(key))
+            (<Share *>(out.data + at)).count += 1
+
+
+cdef void append_shares(Buffer *out, const Buffer *layout, const Item *items,
+                        const Item *first) noexcept:
+    cdef const Spread *spread = <const Spread *>layout.data
+    cdef const Item *item = first
+    cdef SharedCommand command = SharedCommand(0, 0)
+    cdef uint32_t at
+    while item != NULL and <const char *>spread != layout.data + layout.used:
+        at = <uint32_t>(item - items)
+        if at >= spread.first_item + spread.pieces:
+            spread = next_spread(spread)
+            continue
+        if at >= spread.first_item:
+            command.rank = spread.first_item
+            buffer_append(out, &command, sizeof(command))
+            append_share(out, spread, at - spread.first_item)
+        command.index += 1
+        item = item.next
+
+
 cdef inline void drop(Slice *reply, size_t size) noexcept:
     reply.data += size
     reply.size -= size
@@ -171,6 +204,7 @@ cdef class Spreader:
         for command in batches.table.table:
             spec = &batches.table.specs[<int32_t>command.id]
             if (isinstance(command.cross, PerKey) and F.LINKED not in command.flags
+                    and (F.WRITE not in command.flags or spec.logging & LOG_VERBATIM)
                     and (len(command.keys), spec.key_first, spec.key_last) == (1, 1, -1)):
                 merges[command.id] = MERGES.get(command.response, MERGE_NONE)
         self.merges = bytes(merges)

@@ -6,15 +6,19 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from protocol.buffer cimport buffer_append, buffer_free
-from protocol.bundles cimport BUNDLE_BIT, BUNDLE_RELEASE, bundle_header, first_member, run_after
+from protocol.bundles cimport (
+    BUNDLE_BIT, BUNDLE_RELEASE, SharedCommand, bundle_header, first_member, run_after,
+)
 from protocol.envelope cimport (
     PART_DONE, RUN_REPLY_OFF, CommandHeader, RunHeader, parts_left, run_size,
 )
+from protocol.marks cimport Share
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.timestamps cimport wall_time
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, execute_limited
+from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.prefetching cimport PREFETCH_COMMANDS_MAX, PREFETCH_WINDOW
 from shards.execution.call.runner cimport GUARD_MEMORY, Runner, load_key
 from shards.execution.call.serving cimport has_notes
@@ -120,38 +124,55 @@ cdef void prefetch_keys(Store *store, Ticket ticket, uint32_t database) noexcept
     store_prefetch_all(store, keys, count)
 
 
-cdef int execute_commands(Answers answers, const RunHeader *member) except -1:
+cdef inline const SharedCommand *next_shared(const SharedCommand *shared) noexcept:
+    cdef const Share *share = <const Share *>(shared + 1)
+    return <const SharedCommand *>(<const char *>(share + 1) + share.count * sizeof(uint32_t))
+
+
+cdef void log_share(Bundles bundles, const RunHeader *member, const SharedCommand *shared,
+                    const char *raw, size_t length) noexcept:
+    """Log this shard's keys of a command, which replicas get whole (protocol/marks)."""
+    cdef char digits[24]
+    cdef size_t count = format_int64(digits, <int64_t>member.order << 32 | shared.rank)
+    bundles.mark.used = 0
+    buffer_append(
+        &bundles.mark, shared + 1, <const char *>next_shared(shared) - <const char *>(shared + 1))
+    buffer_append(&bundles.mark, raw, length)
+    log_mark(bundles.parked.store, member.database, digits, count, bundles.mark.data,
+             bundles.mark.used)
+
+
+cdef int execute_commands(Bundles bundles, Answers answers, const RunHeader *member) except -1:
+    cdef Store *store = answers.store
+    cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef const CommandHeader *header
     cdef const char *raw = commands_of(member)
+    cdef const SharedCommand *end = <const SharedCommand *>run_after(member)
+    cdef const SharedCommand *shared = end
     cdef size_t read_bytes = 0
+    cdef uint64_t changes
+    cdef uint32_t index
+    cdef uint8_t excluded
     cdef Key key
-    for header in headers_of(member)[:member.commands]:
-        load_key(&key, answers.store, member.database, header, raw)
-        execute_limited(answers, header, &key, raw, &read_bytes)
+    if store.listening & LISTEN_REPLICAS:
+        shared = <const SharedCommand *>(<const char *>end - member.bulk)
+    for index in range(member.commands):
+        header = headers_of(member) + index
+        load_key(&key, store, member.database, header, raw)
+        if shared == end or shared.index != index:
+            execute_limited(answers, header, &key, raw, &read_bytes)
+        else:
+            changes, excluded = store.changes, state.excluded
+            state.excluded |= AUDIENCE_REPLICAS
+            try:
+                execute_limited(answers, header, &key, raw, &read_bytes)
+            finally:
+                state.excluded = excluded
+            if store.changes != changes and answers.runner.table.specs[header.id].flags & WRITES:
+                log_share(bundles, member, shared, raw, header.length)
+            shared = next_shared(shared)
         answers.split_part()
         raw += header.length
-    return 0
-
-
-cdef int execute_share(Bundles bundles, const RunHeader *member) except -1:
-    """Execute this shard's keys of one command, which replicas get whole (protocol/marks)."""
-    cdef Store *store = bundles.parked.store
-    cdef EffectsState *state = <EffectsState *>store.hooks.effects
-    cdef uint64_t changes = store.changes
-    cdef uint8_t excluded = state.excluded
-    cdef size_t length = member.bytes - member.bulk
-    cdef char digits[24]
-    state.excluded |= AUDIENCE_REPLICAS
-    try:
-        execute_commands(bundles.parked.answers, member)
-    finally:
-        state.excluded = excluded
-    if store.changes != changes:
-        bundles.mark.used = 0
-        buffer_append(&bundles.mark, commands_of(member) + length, member.bulk)
-        buffer_append(&bundles.mark, commands_of(member), length)
-        log_mark(store, member.database, digits, format_int64(digits, member.order),
-                 bundles.mark.data, bundles.mark.used)
     return 0
 
 
@@ -164,10 +185,7 @@ cdef int execute_member(Bundle bundle, Answers answers, const RunHeader *member)
         muted.flags |= RUN_REPLY_OFF
         muted.tracks = False
         answers.open_part(&muted)
-    if member.bulk and answers.store.listening & LISTEN_REPLICAS:
-        execute_share(bundle.bundles, member)
-    else:
-        execute_commands(answers, member)
+    execute_commands(bundle.bundles, answers, member)
     if likely(not bundle.is_orphan):
         answers.close_part(PART_DONE, False)
     else:
