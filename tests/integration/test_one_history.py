@@ -67,16 +67,26 @@ def is_synced(disk, data, shard):
     return disk.synced_sizes(data)[incr(data, shard)] == incr(data, shard).stat().st_size
 
 
+def bundle_only_on_b(server, data, client):
+    """Like `commit_only_on_b`, but in one phase, as a pipelined MSET commits."""
+    stopped = server.shard_pids()[A]
+    os.kill(stopped, signal.SIGSTOP)
+    client.send(encode("MSET", "a", 1, "b", 1) + encode("PING"))
+    until(lambda: b"MSET" in incr(data, B).read_bytes())
+    return stopped
+
+
 def commit_only_on_b(server, data, client):
-    """Send `MSET a 1 b 1` through `client`, and let only the shard that owns `b` commit it.
+    """Set `a` and `b` in two phases through `client`, and let only the shard that owns `b` commit it.
 
     Return the pid of the shard that owns `a`, which is left stopped by SIGSTOP. `data` is the
     server's data directory.
     """
     pids = server.shard_pids()
+    client.pipeline([("WATCH", "a"), ("MULTI",), ("MSET", "a", 1), ("MSET", "b", 1)])
     os.kill(pids[B], signal.SIGSTOP)
     with server.client() as other:
-        client.send(encode("MSET", "a", 1, "b", 1) + encode("SET", "{a}prepared", 1))
+        client.send(encode("EXEC") + encode("SET", "{a}prepared", 1))
         until(lambda: other.call("EXISTS", "{a}prepared") == b":1\r\n")
     os.kill(pids[A], signal.SIGSTOP)
     os.kill(pids[B], signal.SIGCONT)
@@ -96,7 +106,8 @@ def test_a_write_survives_a_power_failure_only_with_those_acknowledged_before_it
     assert loaded(data, "a", "b") == [b"x", None]
 
 
-def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, disk):
+@pytest.mark.parametrize("commit", [commit_only_on_b, bundle_only_on_b])
+def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, disk, commit):
     """A write on shard B survives a power failure, even if shard A hangs in an earlier MSET.
 
     Recovery needs both shards' AOFs to be on disk. Shard A cannot fsync its own while it hangs, so
@@ -104,7 +115,7 @@ def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, dis
     """
     with started(disk.attach(server_on(data, "everysec"))) as server, server.client() as client:
         with server.client() as other:
-            commit_only_on_b(server, data, client)
+            commit(server, data, client)
             assert other.call("SET", "{b}later", 1) == OK
         until(lambda: is_synced(disk, data, A) and is_synced(disk, data, B))
         disk.cut_power(server, data)
@@ -112,9 +123,10 @@ def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, dis
         assert client.call("MGET", "a", "b", "{b}later") == b"*3\r\n$-1\r\n$-1\r\n$1\r\n1\r\n"
 
 
-def test_a_transaction_that_was_seen_while_a_participant_was_dead_is_redone(data, tmp_path):
+@pytest.mark.parametrize("commit", [commit_only_on_b, bundle_only_on_b])
+def test_a_transaction_that_was_seen_while_a_participant_was_dead_is_redone(data, tmp_path, commit):
     with started(server_on(data)) as server, server.client() as client, server.client() as other:
-        stopped = commit_only_on_b(server, data, client)
+        stopped = commit(server, data, client)
         shutil.copytree(data / f"shard-{A}", tmp_path / "dead")
         incr(data, A).write_bytes(b"keeps its successor from starting")
         os.kill(stopped, signal.SIGKILL)
