@@ -77,7 +77,7 @@ def bundle_only_on_b(server, data, client):
 
 
 def commit_only_on_b(server, data, client):
-    """Set `a` and `b` in two phases through `client`, and let only the shard that owns `b` commit it.
+    """Set `a` and `b` in two phases through `client`, and let only the shard of `b` commit.
 
     Return the pid of the shard that owns `a`, which is left stopped by SIGSTOP. `data` is the
     server's data directory.
