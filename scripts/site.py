@@ -55,6 +55,7 @@ CHAPTERS = {
     "Reference": (
         *("reference/commands", "reference/directives", "reference/shardctl"),
         *("reference/info", "reference/metrics", "formats"),
+        *("reference/availability", "reference/backup", "reference/migrating"),
         *("benchmarks", "compatibility", "glossary"),
     ),
     "Development": ("architecture", "testing", "dependencies", "decisions/README"),

@@ -1,4 +1,4 @@
-"""Generate the text of every page in docs/reference/."""
+"""Generate the pages of docs/reference/ that come from the code."""
 
 from pathlib import Path
 
