@@ -118,9 +118,7 @@ def digest(client):
 @pytest.mark.parametrize("memory", ["ample", "limited"])
 @pytest.mark.parametrize("size", [100, 100_000, 10_000_000])
 @pytest.mark.parametrize("kind", [*SIZED, *GROWN])
-def test_a_plan_finishes_or_changes_nothing(own_server, monkeypatch, request, kind, size, memory):
-    if (kind, size) == ("suggestions", 10_000_000):
-        request.applymarker(pytest.mark.xfail(reason="copied in one step: docs/known-issues.md"))
+def test_a_plan_finishes_or_changes_nothing(own_server, monkeypatch, kind, size, memory):
     monkeypatch.setattr("tests.support.shardctl.SECONDS_MAX", 900)
     is_limited, advised = memory == "limited", advised_maxmemory(LIMIT, 1, 2)
     server = own_server(shards=2, workers=1, extra=("--memory-limit", str(LIMIT * is_limited)))

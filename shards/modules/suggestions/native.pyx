@@ -1,13 +1,15 @@
 """The suggestion dictionary type: its hooks, RediSearch's RDB layout, and the FT.SUG* handlers."""
 
-from libc.stdint cimport UINT32_MAX, uint32_t, uint64_t
+cimport cython
+from libc.stdint cimport UINT32_MAX, uint8_t, uint32_t, uint64_t
 from libc.string cimport memchr, memset
 
+from persistence.migration.streaming cimport Receiver, register_streaming
 from persistence.rdb.module_io cimport (
     load_double, load_failed, load_string, load_unsigned, save_bytes, save_double,
     save_string_header, save_unsigned,
 )
-from persistence.rdb.reader cimport Text, text_free
+from persistence.rdb.reader cimport Reader, Text, read_length, text_free
 from protocol.buffer cimport Buffer, buffer_free
 from protocol.numbers cimport parse_double
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
@@ -35,6 +37,7 @@ from shards.types.datatype cimport DataType, Decoder, Encoder
 from shards.types.kinds cimport EntryEncoding
 from shards.types.registry cimport register_type
 
+from persistence.migration.streaming import piece_finders
 from protocol.errors import CommandError
 
 cdef enum:
@@ -124,6 +127,16 @@ cdef void encode_part(Encoder *encoder, const void *value, uint32_t part) noexce
         save_node(encoder, dictionary.slots[slot])
 
 
+def find_piece(size_t address, list cursor not None):
+    """Measure the texts and payloads of one part."""
+    cdef const Dictionary *dictionary = <const Dictionary *>address
+    cdef size_t slot, size = 0, first = cursor[0] if cursor else 0
+    cdef size_t end = min(first + NODES_PER_PART, dictionary.count)
+    for slot in range(first, end):
+        size += dictionary.slots[slot].text_bytes + dictionary.slots[slot].payload_bytes
+    return [end] if end < dictionary.count else [], size
+
+
 cdef void load_node(Decoder *decoder, Dictionary *dictionary) noexcept:
     """Like RediSearch, this skips a text that FT.SUGADD would."""
     cdef Text saved, payload
@@ -151,6 +164,32 @@ cdef void *decode(Decoder *decoder) except? NULL:
         left -= 1
     dictionary_free(decoder.pool, dictionary)
     return NULL
+
+
+@cython.final
+@cython.internal
+cdef class PartReceiver(Receiver):
+    """Builds a dictionary from the parts that another shard has encoded."""
+
+    cdef uint64_t left
+
+    cdef bint read(self, Pool *pool, const char *data, size_t n) except -1:
+        cdef Reader reader
+        cdef Decoder decoder
+        memset(&reader, 0, sizeof(reader))
+        memset(&decoder, 0, sizeof(decoder))
+        reader.p, reader.end = <const uint8_t *>data, <const uint8_t *>data + n
+        decoder.reader, decoder.pool = &reader, pool
+        if self.value == NULL:
+            read_length(&reader)    # the module ID
+            self.left = load_unsigned(&decoder)
+            self.value = dictionary_new(pool, self.left)
+        while self.left and reader.p < reader.end:
+            load_node(&decoder, <Dictionary *>self.value)
+            if load_failed(&decoder):
+                raise AssertionError("another shard sent a broken piece")
+            self.left -= 1
+        return self.left != 0
 
 
 cdef bytes contents(const void *value):
@@ -209,6 +248,8 @@ hooks.revert = dictionary_revert
 hooks.part_count = part_count
 hooks.encode_part = encode_part
 cdef EntryType TYPE = register_type("trietype0", &hooks)
+register_streaming(TYPE, None, PartReceiver)
+piece_finders[<int>TYPE] = find_piece
 
 
 # Handlers

@@ -18,6 +18,7 @@ VALUES = {
     "cuckoo": [("CF.RESERVE", "k", 1_000_000), ("CF.INSERT", "k", "ITEMS", *range(2000))],
     "cms": [("CMS.INITBYDIM", "k", 100_000, 4), ("CMS.INCRBY", "k", "a", 5)],
     "topk": [("TOPK.RESERVE", "k", 50, 30_000, 5, "0.9"), ("TOPK.ADD", "k", *range(2000))],
+    "suggestions": [("FT.SUGADD", "k", n, n, "PAYLOAD", "p" * 200) for n in range(5000)],
 }
 WRITES = {
     "json": ("JSON.ARRPOP", "k", "$", 0),
@@ -26,6 +27,7 @@ WRITES = {
     "cuckoo": ("CF.ADD", "k", "new"),
     "cms": ("CMS.INCRBY", "k", "a", 1),
     "topk": ("TOPK.ADD", "k", "new"),
+    "suggestions": ("FT.SUGDEL", "k", 4000),
 }
 
 

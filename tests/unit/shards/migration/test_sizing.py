@@ -80,6 +80,14 @@ def test_one_long_attribute_in_a_vector_set():
     assert largest(side) == pytest.approx(len(LARGE), rel=0.01)
 
 
+def test_one_long_payload_among_suggestions():
+    side = Pair().source
+    for number in range(1000):
+        side.call("FT.SUGADD", "k", number, 1)
+    side.call("FT.SUGADD", "k", 999, 1, "PAYLOAD", LARGE)
+    assert largest(side) == pytest.approx(len(LARGE), rel=0.01)
+
+
 def test_a_key_name_is_one_piece():
     side = Pair().source
     side.call("SET", "{k}" + LARGE, 1)
