@@ -98,6 +98,7 @@ class Resizer:
         self._ended = asyncio.Event()  # asks the task to stop
         self._jobs: list[Job] = []
         self._chosen: list[int] = []  # shards chosen for removal, instead of the last
+        self._pinned: set[int] = set()  # slots that `admit` found immovable
         self._wanted = 0
         self._error = ""
         self._budget: PauseBudget | None = None  # only an automatic resize has one
@@ -186,18 +187,22 @@ class Resizer:
     async def admit(self, count: int) -> None:
         """Raise ResizeError unless a resize to `count` shards fits. Changes nothing. O(keys)"""
         try:
-            refusal = (await self._moves.assess(await self._plan(count), count)).refusal
+            verdict = await self._moves.assess(await self._plan(count, set()), count)
+            if pinned := set(verdict.immovable):
+                verdict = await self._moves.assess(await self._plan(count, pinned), count)
         except MoveError as error:
             raise ResizeError(str(error)) from None
-        if refusal:
-            self._moves.problem = refusal
-            raise ResizeError(refusal)
+        if verdict.refusal:
+            self._moves.problem = verdict.refusal
+            raise ResizeError(verdict.refusal)
+        self._pinned = pinned
 
-    async def _plan(self, count: int) -> Moves:
+    async def _plan(self, count: int, pinned: set[int]) -> Moves:
         loads = mixed_loads(await self._moves.keys())
         weights = [float(one < count) for one in range(max(len(self._supervisor.shards), count))]
         striped = is_cluster_node(self._config.values)
-        plan = make_plan(self._moves.owners, loads, weights, striped=striped)
+        pinned = {slot for slot in pinned if self._moves.owners[slot] < count}
+        plan = make_plan(self._moves.owners, loads, weights, striped=striped, pinned=pinned)
         return [(slots, to) for slots, _, to in plan.moves]
 
     async def resize(self, count: int, *, is_automatic: bool = False) -> None:
@@ -372,7 +377,7 @@ class Resizer:
 
         Return True if all slots are now on those shards. Raises ResizeCancelled, MoveError.
         """
-        moves = await self._plan(count)
+        moves = await self._plan(count, self._pinned)
         await self._rest(0)
         self._jobs = [self._moves.begin(slots, to) for slots, to in moves]
         for job in self._jobs:
