@@ -21,6 +21,8 @@ from hashlib import sha256
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final, Protocol
 
+import msgpack
+
 from actors.ipc.messages import ChangeUsers
 from protocol.numbers import parse_int64
 from sessions.acl.denials import LUA, MULTI, TOPLEVEL, Denials
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
 
 DEFAULT_USER: Final = b"default"
 DEFAULT_NUMBER: Final = 1
+UNRESTRICTED: Final = msgpack.packb([(None, None, None, [])])
 PATTERNS: Final = 2
 """The index of pattern subscriptions in `Subscribed.by_kind`."""
 
@@ -72,7 +75,13 @@ class Account:
     enabled: bool = True
     nopass: bool = True
     passwords: tuple[bytes, ...] = ()  # SHA-256 hashes, in hexadecimal
-    selectors: Sequence[CompiledSelector] = ((None, None, None, []),)  # input to `permissions`
+    packed: bytes = UNRESTRICTED  # as objects, the selectors would be a third of a user's memory
+
+    @property
+    def selectors(self) -> Sequence[CompiledSelector]:
+        """The rules from which `permissions` was compiled."""
+        selectors: Sequence[CompiledSelector] = msgpack.unpackb(self.packed)
+        return selectors
 
     def accepts(self, password: bytes) -> bool:
         """Whether this password authenticates the user. Hashes are compared in constant time."""
@@ -130,8 +139,8 @@ class Accounts:
             self.by_name[name] = self.by_number[number] = account
             account.enabled, account.nopass = enabled, nopass
             account.passwords = tuple(passwords)
-            account.selectors = [tuple(selector) for selector in selectors]
-            account.permissions.assign(account.selectors)
+            account.packed = msgpack.packb(selectors)
+            account.permissions.assign(list(selectors))
             if channels is not None:
                 lost[number] = channels
         return lost
