@@ -15,6 +15,7 @@ FieldType = Literal["TAG", "NUMERIC", "GEO", "TEXT", "VECTOR"]
 
 INDEX_BYTES: Final = 6000
 FIELD_BYTES: Final = 2000
+VECTOR_FIELD_BYTES: Final = 4500  # in addition, for its arrays, queues and bitmaps
 WORD_BYTES: Final = 200
 DEFAULT_LANGUAGE: Final = "english"
 DEFAULT_SCORE_FIELD: Final = b"__score"
@@ -97,6 +98,7 @@ class Definition:
         """An estimate of the bytes that an index takes before it has any documents."""
         words = *self.prefixes, *(self.stopwords or ()), self.name, self.filter or b""
         fields = sum(FIELD_BYTES + len(field.identifier) + len(field.name) for field in self.fields)
+        fields += VECTOR_FIELD_BYTES * sum(field.type == "VECTOR" for field in self.fields)
         return INDEX_BYTES + sum(WORD_BYTES + len(word) for word in words) + fields
 
     @cached_property
