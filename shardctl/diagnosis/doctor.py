@@ -485,7 +485,7 @@ def series_rules(facts: Facts) -> Iterator[Finding]:
         yield risk(
             "Time series have compaction rules on a server with several shards. A write that "
             "closes a bucket costs 10 to over 100 times as much as on one shard.",
-            "Keep series and their rollups on a server with one shard ('shardctl shards 1'). A "
+            "Keep series and their rollups on a server with one shard (CONFIG SET shards 1). A "
             "hash tag alone does not help. Otherwise send samples by TS.MADD, or in pipelines "
             "without MULTI and other commands.",
         )
