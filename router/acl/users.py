@@ -269,6 +269,18 @@ class Acl:
         }
         return self._message(self.users.values(), removed, lost if REPORTED.has_74 else None)
 
+    def mark_matching(self, content: bytes) -> None:
+        """Record as loaded the users for which the ACL file's `content` says what is in effect."""
+        users, errors = self._parse(content, b"")
+        if errors:
+            return
+        users.setdefault(DEFAULT_USER, self._open_user())
+        for name in self.loaded.keys() - users.keys() - self.users.keys():
+            del self.loaded[name]
+        for name in users.keys() & self.users.keys():
+            if sorted(rules := users[name].definition()) == sorted(self.users[name].definition()):
+                self.loaded[name] = rules
+
     def _parse(self, content: bytes, path: bytes) -> tuple[dict[bytes, User], list[bytes]]:
         """Parse an ACL file's text. Return its users and any error messages, which cite `path`."""
         users: dict[bytes, User] = {}

@@ -23,7 +23,7 @@ from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of, text_of
 from replication.election.identity import Identity
-from router.acl.users import Acl
+from router.acl.users import Acl, UsersError
 from router.common.log import logger
 from router.config import Config, SetError, scopes
 from router.config.endpoints import endpoints_of
@@ -34,6 +34,7 @@ from router.control.group.shared_config import record, users
 from router.control.group.shared_config.applier import Applier
 from router.control.group.shared_config.claims import CLAIM_SECONDS, Claims, parse_claims
 from router.control.group.shared_config.ledger import (
+    ACL_LOAD,
     SETTING,
     USER,
     Entries,
@@ -122,7 +123,7 @@ class Sharing:
     peers: Peers
 
     def __init__(self, config: Config, acl: Acl) -> None:
-        self._config = config
+        self._config, self._acl = config, acl
         self._former_monitors = ""  # those of an ignored record whose loss would matter
         stored = self._read()
         self._had_record = stored is not None
@@ -689,7 +690,18 @@ class Sharing:
             await self._apply(caller)
         if earlier:
             await asyncio.wait(earlier, timeout=APPLY_SECONDS_MAX)
+        if ACL_LOAD in entries and self._config["aclfile"]:
+            await self._reread_users()
         await self._store()
+
+    async def _reread_users(self) -> None:
+        """After another member's ACL LOAD, record what our own file has in common with its file.
+
+        Otherwise a user that was deployed to all files, and later removed, would seem unedited.
+        """
+        with contextlib.suppress(OSError, UsersError):
+            self._acl.mark_matching(await CONFIG_DISK.run(self._acl.read_file))
+            self.state.note_reading()
 
     async def _apply(self, caller: int) -> None:
         """Apply the sentinel group's pending changes to this server's users, settings and scripts.

@@ -152,8 +152,12 @@ class SharedState:
 
         Call this after CONFIG REWRITE or ACL SAVE, even if the command failed.
         """
-        self.record.current = view_of(self._config.loaded, self._acl.loaded)
-        self.record.writing = self._view = None
+        self.note_reading()
+        self.record.writing = None
+
+    def note_reading(self) -> None:
+        """Like `note_files`, but a CONFIG REWRITE or ACL SAVE may be in flight."""
+        self.record.current, self._view = view_of(self._config.loaded, self._acl.loaded), None
 
     def record_load(self) -> None:
         """After ACL LOAD, make this server's users the only ones on every member."""

@@ -145,9 +145,12 @@ def record_change(
 def with_edit(present: Facets, before: Facets, after: Facets) -> Facets:
     """Return the user `present` after its line in a file has changed from `before` to `after`.
 
-    Only the edited facets change, so new permissions do not bring back a revoked password.
+    Only the edited facets change, so new permissions do not bring back a revoked password. An
+    edit of the passwords also revokes those that the line does not list.
     """
     if not (before and after):
         return after
     edited = {facet for facet, _ in before.items() ^ after.items()}
+    if any(map(is_credential, edited)):
+        edited |= present.keys() - after.keys()
     return effective(present | {facet: after.get(facet, REMOVED) for facet in edited})

@@ -402,3 +402,12 @@ def test_a_tie_goes_to_the_revocation():
 def test_malformed_entries_are_rejected(bad):
     with pytest.raises(ValueError, match="invalid"):
         parse_entries(bad)
+
+
+def test_replacing_a_password_in_all_files_revokes_the_one_that_a_command_set():
+    members = [Member(name) for name in "abc"]
+    members[0].set_user("app", "resetpass >a2")
+    settle(*members)
+    roll(members, FILE.replace(">a1", ">a3"))
+    for one in members:
+        assert [word for word in ("a1", "a2", "a3") if one.accepts("app", word)] == ["a3"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import time
 from dataclasses import fields
 from hashlib import sha1
 from pathlib import Path
@@ -26,6 +27,8 @@ from router.control.commands.sharing import script_load, shardis_share
 from router.control.group.membership.queries import LoginError, QueryError
 from router.control.group.shared_config import ledger, sharing
 from router.control.group.shared_config.applier import Applier
+from router.control.group.shared_config.record import Record
+from router.control.group.shared_config.state import SharedState
 from router.control.user_changes import UserChanges
 from router.table import full_table
 
@@ -516,4 +519,27 @@ def test_nothing_is_shared_with_another_group_of_the_same_name(addresses, identi
         with contextlib.nullcontext() if is_member else pytest.raises(CommandError, match="few"):
             await a.set_user("ours", "off")
 
+    asyncio.run(main())
+
+
+def test_acl_load_on_one_member_makes_the_others_read_their_files():
+    def deploy(*names):
+        lines = (f"user {name} on >old +@all\n" for name in ("default", *names))
+        Path("users.acl").write_text("".join(lines))
+
+    async def main():
+        deploy("former")
+        _, a, b, _ = await group(FILE + "aclfile users.acl")
+        deploy("removed", "revoked")
+        async with a.sharing.change(CALLER):
+            a.acl.load_file()
+            a.state.record_load()
+            deploy("removed", "revoked", "unloaded")
+        await a.delete("revoked")
+        deploy("former", "revoked", "unloaded")
+        restarted = Acl(b.config, TABLE)
+        SharedState(b.config, restarted, Record.decode(b.state.encode()), time.time).adopt_users()
+        assert set(restarted.users) == {b"default", b"former", b"unloaded"}
+
+    sharing.CONFIG_DISK.run.side_effect = lambda job, *args: None if args else job()
     asyncio.run(main())
