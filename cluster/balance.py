@@ -8,8 +8,8 @@ slots, and using each slot's key count evens out the number of keys.
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 STRIPE_SLOTS: Final = 16
@@ -18,6 +18,8 @@ GAP_SLOTS_MAX: Final = 64
 """The longest run of empty slots that moves along with a loaded slot."""
 HOLE_SLOTS_MAX: Final = 16
 """Up to this many empty slots between two moving slots always move too, to keep ranges whole."""
+HEAVY_SHARE: Final = 0.02
+"""A slot is heavy if it has more than this share of an average shard's load."""
 GOLDEN_RATIO: Final = (5**0.5 - 1) / 2
 
 
@@ -48,9 +50,9 @@ def make_plan(
     weights: Sequence[float],
     *,
     striped: bool = False,
-    pinned: Container[int] = (),
+    pinned: Collection[int] = (),
 ) -> Plan:
-    """Plan slot moves from overloaded shards to underloaded ones. O(slots + shards^2)
+    """Plan slot moves from overloaded shards to underloaded ones. O(slots x shards)
 
     `owners` and `loads` give each slot's shard and load. `weights` gives each shard's relative
     share of the total load. A shard with weight 0 loses all its slots. `pinned` slots stay.
@@ -58,6 +60,48 @@ def make_plan(
     By default, the plan tries to keep each shard's slots contiguous. With `striped`, it moves small
     blocks from all over the slot space, so that any large range stays spread over the shards.
     """
+    plan = _in_slot_order(owners, loads, weights, striped, pinned)
+    # Light slots may have taken the room that a heavy one needs. Then place the heavy ones first.
+    skew = plan.skew(plan.after)
+    if skew <= 1 + HEAVY_SHARE or not (placed := _place_heavy(owners, loads, plan.wanted, pinned)):
+        return plan
+    settled = [placed.get(slot, owner) for slot, owner in enumerate(owners)]
+    rest = _in_slot_order(settled, loads, weights, striped, {*pinned, *placed})
+    if plan.skew(rest.after) >= skew - HEAVY_SHARE:
+        return plan
+    routes = {(source, target): slots for slots, source, target in rest.moves}
+    for slot, target in placed.items():
+        routes.setdefault((owners[slot], target), []).append(slot)
+    moves = [(sorted(slots), *route) for route, slots in routes.items()]
+    return replace(plan, moves=moves, after=rest.after)
+
+
+def _place_heavy(
+    owners: Sequence[int], loads: Sequence[float], wanted: Sequence[float], pinned: Collection[int]
+) -> dict[int, int]:
+    """Return new shards for the heavy slots that overload their shard even without light ones."""
+    limit = HEAVY_SHARE * sum(wanted) / len(wanted)
+    heavy = [slot for slot, load in enumerate(loads) if load > limit or slot in pinned]
+    held, placed = [0.0] * len(wanted), {}
+    for slot in heavy:
+        held[owners[slot]] += loads[slot]
+    for slot in sorted(heavy, key=loads.__getitem__, reverse=True):
+        source, load = owners[slot], loads[slot]
+        skew, target = min(((held[to] + load) / one, to) for to, one in enumerate(wanted) if one)
+        if slot not in pinned and held[source] > wanted[source] * max(skew, 1):
+            placed[slot] = target
+            held[source] -= load
+            held[target] += load
+    return placed
+
+
+def _in_slot_order(
+    owners: Sequence[int],
+    loads: Sequence[float],
+    weights: Sequence[float],
+    striped: bool,
+    pinned: Collection[int],
+) -> Plan:
     total, parts = sum(loads), sum(weights)
     wanted = [total * weight / parts for weight in weights]
     now = [0.0] * len(weights)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -27,6 +29,7 @@ UNITS: Final = {
     **{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30},
 }
 UNFINISHED: Final = ("waiting", "moving")
+MAY_BE_RUNNING: Final = "The move may still be running; check 'shardctl moves'"
 AUTO_IS_OFF: Final = (
     "'shards auto' is now off, because {}. To turn it on again: shardctl config set shards auto"
 )
@@ -133,7 +136,7 @@ def await_queued(client: Client) -> None:
     """Wait for the moves that are running or queued now. Ctrl-C does not cancel them."""
     if ids := [job["id"] for job in jobs(client) if job["state"] in UNFINISHED]:
         click.echo("Waiting for earlier moves; see 'shardctl moves'", err=True)
-        _watch(client, lambda: (ids, True), quiet=True)
+        watch(client, lambda: (ids, True), threading.Event(), quiet=True)
 
 
 def is_auto(client: Client) -> bool:
@@ -167,37 +170,58 @@ def run(
     `options` are extra arguments for SHARDIS MOVE. `quiet` hides the progress bars.
     """
     was_auto = is_auto(client)
-    numbers = start(client, wanted, options)
-    if was_auto and not is_auto(client):
-        click.echo(AUTO_IS_OFF.format("slots were placed by hand"), err=True)
-    return watch(client, lambda: (numbers, True), quiet=quiet)
+    with cancellable() as cancelled:
+        numbers = start(client, wanted, options)
+        if was_auto and not is_auto(client):
+            click.echo(AUTO_IS_OFF.format("slots were placed by hand"), err=True)
+        return watch(client, lambda: (numbers, True), cancelled, quiet=quiet)
+
+
+@contextlib.contextmanager
+def cancellable() -> Iterator[threading.Event]:
+    """Yield an event that the first Ctrl-C sets. A second one exits.
+
+    A plan that the server is still assessing has no jobs to cancel yet, and would run unwatched.
+    """
+    cancelled = threading.Event()
+
+    def interrupt(*_: object) -> None:
+        if cancelled.is_set():
+            raise KeyboardInterrupt
+        cancelled.set()
+
+    with contextlib.ExitStack() as stack:
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            with contextlib.suppress(ValueError):  # only the main thread gets signals
+                previous = signal.signal(signal.SIGINT, interrupt)
+                stack.callback(signal.signal, signal.SIGINT, previous)
+        try:
+            yield cancelled
+        except ConnectionError as error:
+            raise ConnectionError(f"{error.strerror or error}. {MAY_BE_RUNNING}") from error
+        except KeyboardInterrupt:
+            click.echo(MAY_BE_RUNNING, err=True)
+            raise
 
 
 def watch(
-    client: Client, numbers: Callable[[], tuple[Sequence[int], bool]], *, quiet: bool
+    client: Client,
+    numbers: Callable[[], tuple[Sequence[int], bool]],
+    cancelled: threading.Event,
+    *,
+    quiet: bool,
 ) -> list[Job]:
-    """Show the progress of slot migrations, and return the finished jobs. Ctrl-C cancels them.
+    """Show the progress of slot migrations, and return the finished or cancelled jobs.
 
     `numbers` returns the job IDs so far, and whether that list is complete. `quiet` hides the
     progress bars.
     """
-    try:
-        return _watch(client, numbers, quiet)
-    except ConnectionError as error:
-        hint = "The move may still be running; check 'shardctl moves'"
-        raise ConnectionError(f"{error.strerror or error}. {hint}") from error
-    except KeyboardInterrupt:
-        for number in numbers()[0]:
-            call_admin(client, "CANCEL-MOVE", str(number))
-        return _watch(client, numbers, quiet)
 
-
-def _watch(
-    client: Client, numbers: Callable[[], tuple[Sequence[int], bool]], quiet: bool
-) -> list[Job]:
     def polls() -> Iterator[list[Job]]:
         while True:
             ids, complete = numbers()
+            for number in ids if cancelled.is_set() else ():
+                call_admin(client, "CANCEL-MOVE", str(number))
             found = [job for job in jobs(client) if job["id"] in ids]
             yield found
             if complete and not any(job["state"] in UNFINISHED for job in found):

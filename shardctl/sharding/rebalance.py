@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
@@ -124,7 +124,7 @@ def take_plan(
     loads = take_loads(client, by)
     shares = parse_weights(weights, _planned_shards(status, weights))
 
-    def attempt(pinned: Container[int]) -> tuple[Plan, Verdict]:
+    def attempt(pinned: Collection[int]) -> tuple[Plan, Verdict]:
         plan = make_plan(owners, loads, shares, striped=is_node(client), pinned=pinned)
         _apply_threshold(plan, shares, _tolerance(plan, by, threshold))
         return plan, take_verdict(client, plan) if plan.moves else {}

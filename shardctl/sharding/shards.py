@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Sequence
 from typing import Any
@@ -13,7 +14,7 @@ from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.status import parse_info, take_status
-from shardctl.sharding.move import AUTO_IS_OFF, Job, is_auto, watch
+from shardctl.sharding.move import AUTO_IS_OFF, Job, cancellable, is_auto, watch
 
 
 @click.command()
@@ -28,7 +29,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
     online. Ctrl-C cancels the remaining moves; a shard that still owns slots is kept. The exit
     code is 1 unless all the moves finish.
     """
-    with Client(target) as client:
+    with Client(target) as client, contextlib.ExitStack() as stack:
         if action is None:
             if number is not None:
                 raise click.UsageError("Use 'shards add NUMBER' or 'shards remove NUMBER'")
@@ -38,6 +39,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
         was_auto = is_auto(client)
         if action == "add" and number == 0:
             raise click.UsageError("add at least one shard")
+        cancelled = stack.enter_context(cancellable())
         try:
             if action == "add":
                 wanted += 1 if number is None else number
@@ -57,7 +59,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             click.get_current_context().exit(EXIT_NO)
         if was_auto:
             click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
-        moved = watch(client, lambda: _moves(client), quiet=as_json)
+        moved = watch(client, lambda: _moves(client), cancelled, quiet=as_json)
         found = _figures(client)
         has_file = _has_config_file(client)
     if as_json:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import signal
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -12,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.balance import make_plan
-from shardctl.sharding import rebalance
+from shardctl.sharding import move, rebalance
 from shardctl.sharding.move import read_rate
 from shardctl.sharding.rebalance import named, parse_weights
 
@@ -40,6 +42,38 @@ def test_everybody_has_about_its_share_afterwards(seed: int) -> None:
         shares[owner] += load
     assert shares == pytest.approx(plan.after)
     assert plan.skew(plan.after) < 1.01 < plan.skew(plan.before)
+
+
+@pytest.mark.parametrize("heavy", [{3: 1, 70: 1}, {0: 1, 1: 1, 2: 0.8}, {5: 0.7, 6: 0.7, 9000: 1}])
+def test_heavy_slots_of_one_shard_are_separated(heavy) -> None:
+    owners, light = [slot * 4 // SLOTS for slot in range(SLOTS)], (4 - sum(heavy.values())) / SLOTS
+    loads = [heavy.get(slot, light) for slot in range(SLOTS)]
+    plan, shares = make_plan(owners, loads, [1.0] * 4), [0.0] * 4
+    for owner, load in zip(after(owners, plan.moves), loads, strict=True):
+        shares[owner] += load
+    assert shares == pytest.approx(plan.after)
+    assert max(shares) < 1.01
+    kept = after(owners, make_plan(owners, loads, [1.0] * 4, pinned=heavy).moves)
+    assert all(kept[slot] == owners[slot] for slot in heavy)
+
+
+def test_ctrl_c_while_the_server_assesses_a_plan_cancels_it(monkeypatch) -> None:
+    job = {"id": 7, "state": "done"}
+
+    def call_admin(_, name, *words, patiently=False):
+        if name == "MOVE":
+            signal.raise_signal(signal.SIGINT)
+        if (name, *words) == ("CANCEL-MOVE", "7"):
+            job["state"] = "cancelled"
+        return {"MOVE": 7, "MOVES": json.dumps([job])}.get(name, "{}")
+
+    monkeypatch.setattr(move, "call_admin", call_admin)
+    monkeypatch.setattr(move, "show_progress", lambda updates, quiet: [*updates][-1])
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert move.run(None, [("0-9", 1)], [], quiet=True)[0]["state"] == "cancelled"
+    finally:
+        signal.signal(signal.SIGINT, previous)
 
 
 def test_a_shard_without_weight_loses_all_its_slots() -> None:
