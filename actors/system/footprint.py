@@ -48,6 +48,16 @@ def overhead_bytes(workers: int, shards: int, replication: int = 0) -> int:
     return processes + shards * SAVE_BYTES + replication
 
 
+def room_to_grow(unused: int, spare: int, needed: int, earlier: int = 0) -> int:
+    """Return how much of `spare` a change must leave for the data to fill `unused` maxmemory.
+
+    The change takes `needed` bytes for good, and has taken `earlier` already. If maxmemory is out
+    of reach even without it, it may still use the share of free memory that is not meant for data.
+    """
+    is_small = needed + earlier <= (spare + earlier) * (1 - DATA_SHARE_MAX)
+    return 0 if unused > spare and is_small else max(unused, 0)
+
+
 def upgrade_bytes(used: int, shards: int) -> int:
     """Return the free memory that a live upgrade needs, for a second router and a save."""
     return ROUTER_BYTES + save_bytes(used, shards)

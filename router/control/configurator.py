@@ -212,7 +212,8 @@ class Configurator:
         # `appendonly` decides which files a restarting shard loads.
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
         changes = self.config.prepare(pairs, local, is_loading, inherited=inherited)
-        check_worker_count(self.supervisor, changes, in_exec, auto=self.reshaper.active)
+        auto, maxmemory = self.reshaper.active, self.config["maxmemory"]
+        check_worker_count(self.supervisor, changes, in_exec, auto=auto, maxmemory=maxmemory)
         self.resizer.check(changes, in_exec)
         for name in changes.keys() & {"sentinel-addresses", "sentinel-servers"}:
             running = self.member.roster.running if self.member else []

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from actors.system.container import spare_memory
-from actors.system.footprint import PROCESS_BYTES
+from actors.system.footprint import PROCESS_BYTES, room_to_grow
 from router.common.log import logger
 from router.config import set_failed
 from router.config.sizing import default_workers
@@ -20,7 +20,7 @@ LEAVE_SECONDS_MAX: Final = 60.0
 
 
 def check_worker_count(
-    supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool
+    supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool, maxmemory: int
 ) -> None:
     """Validate the io-workers value in `changes`, and replace 0 with the default count.
 
@@ -34,8 +34,15 @@ def check_worker_count(
         # The change would wait for commands in flight, including this EXEC.
         raise set_failed("io-workers", "can't be changed inside a transaction")
     needed = (changes["io-workers"] - len(supervisor.workers)) * PROCESS_BYTES
-    if needed > 0 and needed > spare_memory():
-        raise set_failed("io-workers", f"the new workers need {needed >> 20} MB of free memory")
+    if needed <= 0:
+        return
+    unused = changes.get("maxmemory", maxmemory) - supervisor.plan.page.total("used_memory")
+    spare = spare_memory()
+    if needed + (room := room_to_grow(unused, spare, needed)) > spare:
+        beside = f", beside {room >> 20} MB for the data to reach maxmemory" * bool(room)
+        raise set_failed(
+            "io-workers", f"the new workers need {needed >> 20} MB of free memory{beside}"
+        )
 
 
 async def resize_workers(supervisor: Supervisor, count: int) -> None:

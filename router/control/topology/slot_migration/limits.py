@@ -19,7 +19,7 @@ from typing import Final
 
 from actors.ipc.messages import Compact, MeasureSlots, ShardMemory
 from actors.system import footprint
-from actors.system.container import reserved_memory, spare_memory
+from actors.system.container import memory_bytes, reserved_memory, spare_memory
 from actors.system.disk_queue import DATA_DISK
 from actors.system.disk_space import free_bytes
 from protocol.knobs import knob
@@ -178,12 +178,7 @@ class Limits:
         room = max(min(limited, default=NO_LIMIT), 0)
         verdict = Verdict(max(memory, stale), max(spare, 0), disk)
         if memory > max(spare, 0):
-            restart = (
-                f"save and restart the server with 'shards {count}'"
-                if count != running
-                else "move fewer slots at a time and 'shardctl restart' their old shard in between"
-            )
-            remedy = f"Raise the memory limit, lower maxmemory, or {restart}"
+            remedy = f"Raise the memory limit{self._alternatives(count, counted)}"
             verdict.refusal = f"{_lacks('free memory', memory, spare)}. {remedy}"
         elif stale > max(spare, 0):
             verdict.refusal = (
@@ -196,6 +191,26 @@ class Limits:
         elif disk and disk > (free := await self._free_disk()):
             verdict.refusal = f"{_lacks('disk space', disk, free)}. Free some, or {disk_remedy}"
         return verdict
+
+    def _alternatives(self, count: int, growth: int) -> str:
+        """Say how a restart can replace a plan, whose indexes and databases grow by `growth`."""
+        running, maxmemory = len(self._supervisor.shards), self._config["maxmemory"]
+        if count == running:
+            return (
+                ", lower maxmemory, or move fewer slots at a time and 'shardctl restart' their old "
+                "shard in between"
+            )
+        restart = f"save and restart the server with 'shards {count}'"
+        processes = len(self._supervisor.workers), count
+        replication = footprint.replication_bytes(self._config.values)
+        advised = footprint.advised_maxmemory(memory_bytes(), *processes, replication)
+        if count < running or self._used + growth <= (maxmemory or advised) <= advised:
+            return f", lower maxmemory, or {restart}"
+        if advised <= growth:
+            return f": it is too low for {count} shards, even after a restart"
+        if self._used + growth > advised:
+            restart = f"reduce used_memory to {(advised - growth) >> 20} MB, then {restart}"
+        return f", or {restart} and 'maxmemory {advised >> 20}mb'"
 
     def _disk_needed(self, moved: int, count: int) -> tuple[int, str]:
         """Return the free disk space that a plan needs, and another way to make it fit."""

@@ -115,7 +115,8 @@ def estimate(server: Server, transfers: Sequence[Transfer], count: int, in_trans
     if lasting and lasting + server.earlier > NEGLIGIBLE_BYTES:
         save = footprint.save_bytes(int(server.used * CHANGED_SHARE), max(count, server.count))
         memory = lasting + max(in_transit, save)  # no save runs during a batch
-        memory += _room_to_grow(server, memory)
+        unused = server.maxmemory - server.used
+        memory += footprint.room_to_grow(unused, server.spare, memory, server.earlier)
     counted = indexes + (databases if databases > NEGLIGIBLE_BYTES else 0)
     # A departing shard takes its vocabulary and its databases with it.
     is_counted = count >= server.count and counted > server.maxmemory * TOLERANCE
@@ -128,16 +129,3 @@ def _index_growth(giver: Shard, taker: Shard | None, size: SlotSize) -> int:
     whole, present = giver.memory["indexes"], taker.memory["indexes"] if taker else 0
     growth = max(whole * share, whole * math.sqrt(share) - present)
     return min(int(growth), size.documents * INDEX_FACTOR)
-
-
-def _room_to_grow(server: Server, needed: int) -> int:
-    """Return the memory to keep free for the data to reach maxmemory.
-
-    If that is out of reach even without the plan, a plan may still use the share of the free
-    memory that is not meant for data.
-    """
-    room = max(server.maxmemory - server.used, 0)
-    is_small = needed + server.earlier <= (server.spare + server.earlier) * (
-        1 - footprint.DATA_SHARE_MAX
-    )
-    return 0 if room > server.spare and is_small else room

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -10,11 +11,15 @@ from router.config import SetError
 from router.control.lifecycle import workers
 
 
-@pytest.mark.parametrize(("spare", "most"), [(-1, 2), (50 << 20, 4)])
-def test_only_new_workers_need_free_memory(monkeypatch, spare, most):
+@pytest.mark.parametrize(
+    ("spare", "maxmemory", "most"), [(-1, 0, 2), (50 << 20, 0, 4), (50 << 20, 25 << 20, 3)]
+)
+def test_only_new_workers_need_free_memory(monkeypatch, spare, maxmemory, most):
     monkeypatch.setattr(workers, "spare_memory", lambda: spare)
     supervisor = Mock(workers=[Mock(), Mock()])
+    supervisor.plan.page.total.return_value = 1 << 20
+    check = partial(workers.check_worker_count, supervisor, auto=False, maxmemory=maxmemory)
     for count in (1, most):
-        workers.check_worker_count(supervisor, {"io-workers": count}, False, auto=False)
+        check({"io-workers": count}, False)
     with pytest.raises(SetError, match="free memory"):
-        workers.check_worker_count(supervisor, {"io-workers": most + 1}, False, auto=False)
+        check({"io-workers": most + 1}, False)

@@ -29,6 +29,7 @@ class Rig:
         self.shards = [SimpleNamespace(index=index, epoch=0) for index in range(2)]
         page = SimpleNamespace(shard=lambda *_: 512 * MB, total=lambda _: 1024 * MB)
         supervisor = SimpleNamespace(shards=self.shards, plan=SimpleNamespace(page=page))
+        supervisor.workers = [None]
         self.config = Config()
         self.limits = limits.Limits(self.config, supervisor, Scheduler(), None)
         self.job = Job(1, [], 1, 0, state="moving", is_admitted=True)
@@ -82,6 +83,30 @@ def test_a_plan_finishes_with_exactly_the_memory_that_it_asks_for(rig, size, nee
     assert not rig.assess().refusal
     rig.move()
     assert bool(rig.compactions) == (size is STRINGS)
+
+
+@pytest.mark.parametrize(
+    ("limit_mb", "index_mb", "ending"),
+    [
+        (2000, 0, "or save and restart the server with 'shards 3'"),
+        (2000, 200, "or save and restart the server with 'shards 3' and 'maxmemory 1391mb'"),
+        (1261, 0, "800 MB, then save and restart the server with 'shards 3' and 'maxmemory 800mb'"),
+        (260, 0, "too low for 3 shards, even after a restart"),
+    ],
+)
+def test_the_advised_restart_fits(rig, monkeypatch, limit_mb, index_mb, ending):
+    monkeypatch.setattr(limits, "memory_bytes", lambda: limit_mb * MB)
+    rig.sizes, rig.spare, rig.config.values["maxmemory"] = [HASHES] * 1024, MB, 1024 * MB
+    rig.memory[1]["indexes"] = index_mb * MB
+    assert rig.assess(range(128), 2, 3).refusal.endswith(ending)
+
+
+def test_empty_slots_join_a_batch_up_to_the_next_obstacle(rig):
+    rig.sizes = [()] * 1024
+    rig.sizes[100] = SlotSize(20 * MB, element=20 * MB)
+    assert rig.fit()[0] == 100
+    with pytest.raises(Immovable):
+        rig.fit(range(100, 512))
 
 
 def test_collections_that_stay_pin_the_pages_of_strings(rig):
@@ -160,7 +185,7 @@ def test_a_value_copied_in_one_step_needs_nine_times_its_size(rig, piece):
 
 def test_a_batch_leaves_room_for_its_largest_piece(rig):
     rig.sizes[0], rig.spare = SlotSize(10 * MB, element=10 * MB), 100 * MB
-    assert 1 < rig.fit()[0] <= 7
+    assert rig.fit()[0] == 4  # of the 16 in a quarter of the free memory, halved until they fit
 
 
 def test_a_full_server_with_indexes_merges_but_does_not_split(rig):
