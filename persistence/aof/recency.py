@@ -26,6 +26,8 @@ from persistence.files.save_stamp import read_stamp
 from persistence.files.snapshot_set import current_files
 
 ENDED: Final = "log-ended"
+UNLOGGED: Final = "off"
+"""Follows the AOFs' ends in a snapshot that was taken with `appendonly no`."""
 BASE_SAMPLE_BYTES: Final = 512
 LINE_BYTES_MAX: Final = 1024
 
@@ -117,6 +119,18 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
     if rewritten > saved or (ends is not None and rewritten in (0, saved)):
         return Newer.AOF
     return Newer.UNKNOWN
+
+
+def is_outdated(logs: Path, folder: str, file: str, directory: Path, name: str) -> bool:
+    """Whether the snapshot was taken after the AOF was turned off, and may have data that it lacks.
+
+    The arguments and errors are those of `which_is_newer`.
+    """
+    stamps = filter(None, map(read_stamp, current_files(directory, name)))
+    return (
+        any(UNLOGGED in stamp.aof.split() for stamp in stamps)
+        and which_is_newer(logs, folder, file, directory, name) is Newer.SNAPSHOT
+    )
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from actors.ipc.messages import Reload, Save, Snapshots
 from persistence.aof.log_layout import root_in
-from persistence.aof.recency import aof_ends
+from persistence.aof.recency import UNLOGGED, aof_ends
 from persistence.files.layout import ranges_in
 from persistence.files.rdb_header import Position, position_fields
 from persistence.files.save_stamp import stamp_fields
@@ -183,6 +183,8 @@ class Saving:
         folder, name = self.values["appenddirname"], self.values["appendfilename"]
         self.flush_aof()
         ends = aof_ends(root_in(Path(message["directory"]), folder), folder, name, index, shards)
+        if ends and not self.values["appendonly"]:
+            ends += f" {UNLOGGED}"
         return stamp_fields(message["id"], index, shards, ends)
 
     def save(

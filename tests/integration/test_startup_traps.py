@@ -31,9 +31,11 @@ def restart(fleet, server, line=""):
     fleet.ready()
 
 
+@pytest.mark.parametrize("old_aof", ["no", "yes"])
 @pytest.mark.parametrize("shards", [1, 2])
-def test_a_snapshot_that_appendonly_skips_is_kept_and_loads_as_the_log_says(fleet, shards):
-    server = start(fleet, f"shards {shards}", "appendonly no", "dbfilename mine.rdb")
+def test_a_snapshot_that_appendonly_skips_is_kept_and_loads_as_the_log_says(fleet, shards, old_aof):
+    server = start(fleet, f"shards {shards}", f"appendonly {old_aof}", "dbfilename mine.rdb")
+    assert server.ask("CONFIG SET appendonly no") == "OK"
     assert server.ask("MSET a 1 b 2 c 3") == server.ask("SAVE") == "OK"
     restart(fleet, server, "appendonly yes")
     assert [server.ask(line) for line in ("DBSIZE", "SET d 4", "SAVE")] == ["0", "OK", "OK"]
@@ -43,6 +45,13 @@ def test_a_snapshot_that_appendonly_skips_is_kept_and_loads_as_the_log_says(flee
         run(*shlex.split(command)[1:])
     restart(fleet, server, "appendonly no")
     assert sorted(server.ask("KEYS *")) == [*"abc"]
+
+
+def test_a_snapshot_with_the_same_data_as_the_aof_is_not_kept(fleet):
+    server = start(fleet, "appendonly yes")
+    assert server.ask("SET a 1") == server.ask("SAVE") == "OK"
+    restart(fleet, server)
+    assert "was not loaded" not in server.log(1000)
 
 
 def test_a_rewrite_leaves_included_users_where_they_are(fleet, tmp_path):

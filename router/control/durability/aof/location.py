@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout, nesting
-from persistence.aof.recency import Newer, record_end, which_is_newer
+from persistence.aof.recency import Newer, is_outdated, record_end, which_is_newer
 from persistence.aof.signpost import is_signpost
 from persistence.aof.stored import AofName, stored_names
 from persistence.files import layout, replacement, slot_files, snapshot_set, superseded
@@ -270,6 +270,7 @@ class AofLocation:
             is_wanted = self._has_only_snapshot(directory)
             with contextlib.suppress(OSError, layout.LayoutError):  # the AOF loads regardless
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
+                is_wanted |= is_outdated(*self._files())
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
             newer = which_is_newer(*self._files()) if self._has_logs(self.path) else Newer.SNAPSHOT
