@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -228,7 +229,7 @@ def _restore(
 ) -> Result:
     from shardctl.backup.values import Values
     from shardctl.undo.operation import Operation, Result
-    from shardctl.undo.receipts import drop_receipts
+    from shardctl.undo.receipts import Receipts, definition_line, drop_receipts
     from shardctl.undo.writer import raise_if_server_wide
 
     for database in dataset.databases:
@@ -251,6 +252,9 @@ def _restore(
                 reject=result.reject if is_whole else lambda *_: None,
             )
         )
+        line = partial(definition_line, dataset.point.id)
+        earlier = set(() if policy.again else Receipts(client).lines)
+        definitions = [(label, words) for label, words in definitions if line(words) not in earlier]
         operation.new_indexes = [words for _, words in definitions if words[0] == "FT.CREATE"]
         operation.plan(client)
     plan = [f"The backup has {dataset.summary()}", *(f"  {label}" for label, _ in definitions)]
@@ -260,6 +264,7 @@ def _restore(
         click.confirm(f"Write them to {target}?", abort=True, err=True)
     try:
         with Client(target, exact=True) as client:
+            defined = []
             for label, command in definitions:
                 try:
                     client.call(*command)
@@ -267,7 +272,9 @@ def _restore(
                     raise_if_server_wide(error)
                     if not _is_defined(client, command, error):
                         result.reject(label, error)
-            operation.run(client, result)
+                        continue
+                defined.append(line(command))
+            operation.run(client, result, defined)
     except (OSError, ServerError, KeyboardInterrupt):
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
         raise

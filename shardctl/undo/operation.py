@@ -188,13 +188,14 @@ class Operation:
                 if any(map(ids.is_numbered, one.values.keyspace.keys(one.values.database))):
                     yield counter
 
-    def run(self, client: Client, result: Result) -> None:
+    def run(self, client: Client, result: Result, defined: list[str]) -> None:
+        """Restore the keys. `defined` has the receipt's lines for indexes and libraries."""
         if staging.leftovers(client) or Receipts(client).lines != self._stored.lines:
             raise UndoError("another undo or a flush has outdated the plan. Repeat this one")
         self.new_indexes = []  # they exist by now
         if self._policy.counters:  # from here on, the application's new IDs cannot collide
             self.plan(client, advance_counters=True)
-        self._stored.add(client, self._unwritten)
+        self._stored.add(client, self._unwritten + defined)
         for one in self.transfers:
             result.restored += len(one.keys) - sum(map(one.renamed.__contains__, one.keys))
             result.kept += len(one.equal) + len(one.kept) + one.earlier

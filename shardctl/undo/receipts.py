@@ -7,6 +7,7 @@ unused database if there is one. Each of its lines is one of:
     ID keys POSITIONS PREFIX [-NAME | ~NAME]...   these keys are resolved, except the named ones
     ID ids COUNTER ISSUED                         --renumber found the counter at this value
     ID forget                                     --again has voided the earlier lines
+    defined DIGEST                                an index, alias or library has been restored
 
 ID identifies a point in time, one of its databases, and the target database. POSITIONS index that
 database's sorted keys. NAME is a digest of a key's name on the server, which may start with the
@@ -41,6 +42,10 @@ TAGS_MAX: Final = 16 * SLOTS
 
 def digest(name: bytes) -> str:
     return hashlib.sha1(name, usedforsecurity=False).hexdigest()[:DIGEST_DIGITS]
+
+
+def definition_line(point: str, command: list[str]) -> str:
+    return "defined " + digest(bytes_of(" ".join([point, *command])))
 
 
 class Receipt:

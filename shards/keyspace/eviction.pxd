@@ -11,6 +11,8 @@ Contract
 2. A key that somebody has locked stays.
 3. Amortised O(samples x databases) for each key that goes.
 4. Scores are comparable between shards: they do not depend on when a key was sampled.
+5. The receipts of `shardctl undo` go only if no other key can. Without them, a repeated undo would
+   restore its keys twice.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -53,6 +55,7 @@ cdef class Evictor:
     cdef uint32_t count                 # of candidates
     cdef uint64_t threshold             # the score that the best keys of the last sample reach
     cdef readonly uint64_t evicted      # keys, since the start or the last reset
+    cdef bint is_last_try
 
     cdef uint64_t evictable_keys(self) noexcept
     cdef double evictable_share(self) noexcept

@@ -2,6 +2,7 @@
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
+from libc.string cimport memcmp, strlen
 
 from shards.series_tables.link_usage cimport find_usage
 from protocol.native cimport likely, prefetch
@@ -68,6 +69,7 @@ cdef class Evictor:
     cdef void sample(self) noexcept:
         """Replace the candidates with a fresh sample, which updates `threshold`."""
         self.count = 0
+        self.is_last_try = False
         if self.evicts and self._draw() and self.count:
             self.threshold = self.pool[self.count - min(self.count, <uint32_t>DRAWS_MAX)].score
 
@@ -78,6 +80,7 @@ cdef class Evictor:
         if not self.evicts:
             return EVICTED_NONE
         for _try in range(<uint32_t>TRIES_MAX):
+            self.is_last_try = _try == TRIES_MAX - 1
             fresh = self.due == 0 or self.count == 0 or self.pool[self.count - 1].score < bar
             if fresh and not self._draw():
                 return EVICTED_NONE
@@ -194,6 +197,8 @@ cdef class Evictor:
             candidate.score = self._score(bucket_entry(buckets[i]))
             if self.count == CANDIDATES_MAX and candidate.score <= self.pool[0].score:
                 continue
+            if holds_receipts(bucket_entry(buckets[i])) and not self.is_last_try:
+                continue
             candidate.bucket = candidate.hash = buckets[i]
             candidate.slot = homes[i]
             candidate.database = number
@@ -226,6 +231,13 @@ cdef class Evictor:
         assert self.count <= CANDIDATES_MAX
         for i in range(1, self.count):
             assert self.pool[i - 1].score <= self.pool[i].score
+
+
+cdef inline bint holds_receipts(const Entry *entry) noexcept nogil:
+    cdef const char *prefix = b"shardctl:undo:receipts"     # see shardctl/undo/receipts.py
+    cdef size_t n
+    cdef const char *key = entry_key(entry, &n)
+    return n >= strlen(prefix) and memcmp(key, prefix, strlen(prefix)) == 0
 
 
 cdef inline uint64_t disuse(const Store *store, const Entry *entry) noexcept nogil:

@@ -23,7 +23,7 @@ from shardctl.backup.archive.objects import (
 )
 from shardctl.lifecycle.demo import SERVER, Demo
 from shardctl.storage.aof_import import aof_files, load
-from shardctl.undo import memory, operation, receipts, staging, writer
+from shardctl.undo import receipts, staging, writer
 from tests.support.backups import run
 from tests.support.patience import until
 from tests.support.replicas import running
@@ -595,13 +595,23 @@ def test_a_key_is_unchanged_only_if_all_of_its_state_is(scene, mistake, query):
     assert "0 keys to write, 4 unchanged" in scene.undo("--overwrite", "--again")
 
 
-@pytest.mark.parametrize("present", ["nothing", "index", "keys", "only index", "other database"])
-def test_search_indexes_count_towards_the_memory_needed(scene, monkeypatch, present):
-    def leave(megabytes):
-        def read_room(client):
-            return memory.read_room(client)._replace(free_bytes=megabytes << 20)
+def test_a_rerun_does_not_recreate_an_index_that_was_dropped(scene):
+    scene.flush_after("FT.CREATE i SCHEMA t TEXT; FT.ALIASADD live i; HSET doc t word")
+    scene.undo()
+    scene.send("FT.DROPINDEX i")
+    scene.undo()
+    assert not scene.client.execute_command("FT._LIST")
+    scene.undo("--again")
+    assert len(scene.client.execute_command("FT._LIST")) == 1
 
-        monkeypatch.setattr(operation, "read_room", read_room)
+
+@pytest.mark.parametrize("present", ["nothing", "index", "keys", "only index", "other database"])
+def test_search_indexes_count_towards_the_memory_needed(scene, present):
+    def leave(megabytes):
+        until(lambda: not scene.client.info("memory")["lazyfree_pending_objects"])
+        info = scene.client.info("memory")
+        counted = info["used_memory"] - info["mem_not_counted_for_evict"]
+        scene.client.config_set("maxmemory", counted + (megabytes << 20))
 
     index = "FT.CREATE i SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 4096 DISTANCE_METRIC L2"
     keys = "; ".join(f"HSET doc:{n} v {'A' * 16384}" for n in range(256))  # 4 MiB

@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from protocol.slots import key_slot
+from shardctl.undo import receipts
 from shards.keyspace.eviction import Evictor
 from shards.keyspace.keyspace import Keyspace
 
@@ -59,6 +60,20 @@ def test_a_large_key_in_use_outlasts_small_ones_of_the_same_second() -> None:
     assert keyspace.look(0, b"large")
     while evictor.evict():
         pass
+    assert keyspace.total_size == 0
+
+
+@pytest.mark.parametrize("database", [0, 3])
+@pytest.mark.parametrize("policy", [b"allkeys-lru", b"allkeys-lfu", b"allkeys-random"])
+def test_the_receipts_of_an_undo_go_last(policy, database) -> None:
+    keyspace, evictor = filled(policy, lfu=policy.endswith(b"lfu"))
+    keyspace.now_ms = 1_000_000_000
+    keyspace.set_string(database, receipts.KEY.encode(), b"lines")
+    keyspace.now_ms += 1_000_000
+    for number in range(KEYS):
+        keyspace.set_string(0, key(number), b"value")
+    assert len(evicted_first(keyspace, evictor, KEYS)) == KEYS
+    assert evictor.evict()
     assert keyspace.total_size == 0
 
 
