@@ -21,6 +21,7 @@ UNMEASURED_BATCH_BYTES_MAX: Final = 64 << 20
 UNMEASURED_KEY_BYTES: Final = 256 << 10
 UNMEASURED_ELEMENT_BYTES: Final = 1 << 10
 """Without MEMORY USAGE, a key and each of its elements count as this large, which few are."""
+COMPACT: Final = ("listpack", "listpackex", "ziplist", "intset")
 LENGTHS: Final = {"list": "LLEN", "set": "SCARD", "hash": "HLEN", "zset": "ZCARD", "stream": "XLEN"}
 
 Sizes = Mapping[str, int | None]
@@ -54,11 +55,13 @@ class Budget:
         self._evicts = memory.get("maxmemory_policy") != "noeviction"
         self._batch_bytes = BATCH_BYTES_MAX
         self._unmeasured_bytes = UNMEASURED_BATCH_BYTES_MAX
+        self._is_tight = False  # a batch of unexpectedly large keys could reach maxmemory
         if self.free_bytes is not None:
             share = self.free_bytes // HEADROOM_DIVISOR
             self._batch_bytes = min(max(share, BATCH_BYTES_MIN), BATCH_BYTES_MAX)
             if not (may_evict and self._evicts):
                 self._unmeasured_bytes = min(share, UNMEASURED_BATCH_BYTES_MAX)
+                self._is_tight = self.free_bytes < int(memory["used_memory"]) * REPLY_OVERHEAD
 
     def fits(self, size: int | None) -> bool:
         """Return whether the server can send a reply of `size` bytes without evicting keys.
@@ -80,6 +83,12 @@ class Budget:
             yield from _split(self._assumed_sizes(unknown), self._unmeasured_bytes)
 
     def _assumed_sizes(self, keys: list[str]) -> dict[str, int]:
+        if self._is_tight:  # only a compact encoding bounds a key's size, so others go alone
+            encodings = self._server.call_all([("OBJECT", "ENCODING", key) for key in keys])
+            return {
+                key: UNMEASURED_KEY_BYTES if one in COMPACT else UNMEASURED_BATCH_BYTES_MAX
+                for key, one in zip(keys, encodings, strict=True)
+            }
         kinds = zip(keys, self._server.call_all([("TYPE", key) for key in keys]), strict=True)
         commands = [(LENGTHS[kind], key) for key, kind in kinds if kind in LENGTHS]
         sizes = dict.fromkeys(keys, BATCH_BYTES_MAX)  # for a type without a length

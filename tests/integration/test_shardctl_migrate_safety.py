@@ -253,6 +253,15 @@ def test_evictions_on_an_idle_source_are_an_error(source, target, monkeypatch):
     assert "The source evicted" in migrate(source, target, *SCAN, code=1)
 
 
+def test_large_elements_of_a_source_without_memory_usage_evict_nothing(source, target):
+    for number in range(36):
+        call(source, "HSET", f"h{number}", "body", "x" * 1_300_000)
+    limit(source, 24 << 20)
+    run(source, "ACL SETUSER default -memory")
+    migrate(source, target, *SCAN)
+    assert call(source, "DBSIZE") == call(target, "DBSIZE") == b":39\r\n"
+
+
 def test_a_source_under_sentinel_is_relayed_and_stays_monitored(source, target):
     with Fleet() as fleet:
         sentinel = fleet.add("theirs", f"sentinel monitor main 127.0.0.1 {source.port} 1")
