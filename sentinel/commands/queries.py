@@ -70,21 +70,27 @@ async def primary_address(
 
 @subcommand("LEADER-EPOCH", 3)
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Reply with this sentinel's election state for a primary: [epoch, sentinels, error, fault].
+    """Reply with this sentinel's election state for a primary, as an array.
 
     - `epoch`: the epoch of its latest vote, or the config epoch if that is higher.
     - `sentinels`: how many sentinels it knows, including itself.
     - `error`: empty, unless a server denies it SHARDIS ELECT, which failovers need when
       min-sync-replicas is set.
     - `fault`: empty, unless the primary rejects its login, which rules out any failover.
+    - `quorum`: 1 if SENTINEL CKQUORUM would succeed, or else 0.
     """
     group = group_named(service.state, args[2])
-    reply.array(4)
+    reply.array(5)
     reply.integer(max(group.vote.epoch, group.config_epoch))
     reply.integer(len(group.peers) + 1)
     reply.bulk(bytes_of(max(server.refusal for server in group.servers)))
     is_rejected = group.primary.endpoint.rejects_login
     reply.bulk(b"cannot log in to the primary: check its auth-pass" if is_rejected else b"")
+    reply.integer(int(_usable(group) >= max(group.policy.quorum, group.majority)))
+
+
+def _usable(group: Group) -> int:
+    return 1 + sum(not peer.is_down for peer in group.peers.values())
 
 
 @subcommand("MASTER", 3)
@@ -120,7 +126,7 @@ async def sentinels(service: Service, caller: Caller, args: list[bytes], reply: 
 async def ckquorum(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Check that enough sentinels are reachable for a failover."""
     group = group_named(service.state, args[2])
-    usable = 1 + sum(not peer.is_down for peer in group.peers.values())
+    usable = _usable(group)
     problems = b". ".join(
         b"Not enough available Sentinels to reach the " + goal
         for needed, goal in (

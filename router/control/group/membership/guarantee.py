@@ -160,6 +160,8 @@ def why_unwatched(settings: Settings, survey: Survey, *, is_primary: bool) -> st
             "most sentinels do not name this group's primary, so no failover can happen. If that "
             "lasts, correct their `sentinel monitor` lines"
         )
+    if sum(one.has_quorum for one in naming) <= half:
+        return "most sentinels lack a quorum, so a failover may be impossible: see CKQUORUM"
 
     def sees_replicas(one: Watched) -> bool:
         seen = {one.primary, *one.replicas.values()}

@@ -36,6 +36,7 @@ class Watched(NamedTuple):
     primary: str  # its run ID
     replicas: Mapping[Address, str]  # run IDs; "" for one that has not answered the sentinel
     unannounced: int = 0  # further replicas, which have `replica-announced no`
+    has_quorum: bool = True  # it reaches enough sentinels to start a failover
 
 
 class Votes(NamedTuple):
@@ -94,7 +95,9 @@ class Queries:
             settings = int(group["config-epoch"]), int(group["down-after-milliseconds"])
             fault = str(rest[0]) if rest else ""  # 0.4.0 reports none
             replicas = {(x["ip"], int(x["port"])): x["runid"] for x in map(_pairs, listed)}
-            watched = Watched(group["runid"], replicas, int(group["num-slaves"]) - len(listed))
+            hidden = int(group["num-slaves"]) - len(listed)
+            has_quorum = all(map(int, rest[1:2]))  # 0.5.0 does not tell
+            watched = Watched(group["runid"], replicas, hidden, has_quorum)
             return Votes(str(id), int(epoch), int(count), str(problem), *settings, fault, watched)
         except LoginError:
             return Votes("", fault="rejects sentinel-auth-pass")

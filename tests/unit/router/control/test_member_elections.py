@@ -224,6 +224,7 @@ def test_a_sentinel_that_refuses_the_query_is_reported_but_has_no_vote():
     [
         (None, "do not answer"),
         (Watched("2", {}), "do not name"),
+        (WATCHED._replace(has_quorum=False), "lack a quorum"),
         (Watched("1", {SERVERS[1]: "2", UNLISTED: "outsider"}), "have not found"),
         (Watched("1", {SERVERS[1]: "", UNLISTED: "3"}), "None"),
         (Watched("1", {SERVERS[1]: "2"}, unannounced=1), "None"),
