@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
@@ -41,9 +41,16 @@ class UserChanges:
         """
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
-    def shared_rules(self, user: bytes) -> list[bytes]:
-        """Return the rules to apply before a command's, so that it starts from the group's user."""
-        return [] if self.sharing is None else self.sharing.state.shared_rules(user)
+    def shared_rules(self, user: bytes, rules: Sequence[bytes] | None = None) -> list[bytes]:
+        """Return the rules to apply before a command's, so that it starts from the group's user.
+
+        Given the `rules` of an ACL SETUSER, raise CommandError if that user is needed but unknown.
+        """
+        if self.sharing is None:
+            return []
+        if rules is not None and b"reset" not in map(bytes.lower, rules):
+            self.sharing.require_shared_user(user)
+        return self.sharing.state.shared_rules(user)
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Send an ACL change to this server's processes, and record it for the sentinel group.

@@ -150,7 +150,7 @@ class Service(Barriers):
     def writing_files(self) -> contextlib.nullcontext[None]:
         return contextlib.nullcontext()
 
-    def shared_rules(self, user: bytes) -> list[bytes]:
+    def shared_rules(self, user: bytes, rules: list[bytes]) -> list[bytes]:
         return []
 
     async def send_users(self, message: ChangeUsers) -> None:

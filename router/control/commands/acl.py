@@ -136,7 +136,7 @@ async def acl_setuser(call: Call, acl: Acl, users: UserChanges) -> None:
     passwords = [rule[1:] for rule in call.args[3:] if rule.startswith(b">")]
     async with users.group_change(call.caller, passwords=passwords):
         try:
-            rules = [*users.shared_rules(call.args[2]), *call.args[3:]]
+            rules = [*users.shared_rules(call.args[2], call.args[3:]), *call.args[3:]]
             message = acl.set_user(call.args[2], rules)
         except UnmatchedParenthesis as error:
             raise CommandError(UNMATCHED % quoted(error.rule)) from None

@@ -91,6 +91,10 @@ REJECTED: Final = (
 )
 REVOKED: Final = b"TRYAGAIN The group has just changed this connection's user"
 BUSY: Final = b"TRYAGAIN Another member of the group is changing the shared configuration"
+UNSHARED_USER: Final = (
+    b"ERR This user differs on all the other members. Change it on one of them, or define it in "
+    b"full, starting with 'reset'"
+)
 MALFORMED: Final = b"ERR Invalid request"
 
 
@@ -356,6 +360,16 @@ class Sharing:
         return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
 
     # Commands
+
+    def require_shared_user(self, name: bytes) -> None:
+        """Raise CommandError if changing a user would spread what only this member's file says.
+
+        That happens on a new volume, where the member has no record of the group's definition.
+        """
+        subject, members = USER + text_of(name), self._members
+        is_alone = len(members) > 1 and all(subject in one.differences for one in members)
+        if is_alone and not (subject in self.state.local or self.state.has_record_of(name)):
+            raise CommandError(UNSHARED_USER)
 
     @property
     def _can_confirm(self) -> bool:

@@ -134,9 +134,12 @@ class SharedState:
         if (one := self.local.get(USER + text_of(user))) is None:
             return []
         definition = users.definition_of(json.loads(one.shared))
-        if definition is None and text_of(user) not in users.users_in(self.ledger):
+        if definition is None and not self.has_record_of(user):
             return []
         return [b"reset", *map(bytes_of, definition or ())]
+
+    def has_record_of(self, user: bytes) -> bool:
+        return text_of(user) in users.users_in(self.ledger)
 
     def begin_writing(self) -> None:
         """Note in `self.record` what CONFIG REWRITE or ACL SAVE is about to write.

@@ -543,3 +543,18 @@ def test_acl_load_on_one_member_makes_the_others_read_their_files():
 
     sharing.CONFIG_DISK.run.side_effect = lambda job, *args: None if args else job()
     asyncio.run(main())
+
+
+def test_a_new_volume_does_not_spread_a_user_from_its_file():
+    async def main():
+        network, a, *_ = await group(FILE + "user app on >right")
+        c = Member(network, 3, FILE + "user app on >wrong +@all")
+        for one in c, c, a:
+            await one.meet()
+        with pytest.raises(CommandError, match="differs on all the other"):
+            c.sharing.require_shared_user(b"app")
+        a.sharing.require_shared_user(b"app")
+        await a.set_user("app", "+ping")
+        c.sharing.require_shared_user(b"app")
+
+    asyncio.run(main())
