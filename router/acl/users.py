@@ -8,6 +8,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import msgpack
+
 from actors.ipc.messages import ChangeUsers
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
@@ -185,6 +187,7 @@ class Acl:
         removed: Sequence[int] = (),
         lost: dict[bytes, list[bytes] | None] | None = None,
     ) -> ChangeUsers:
+        pack = msgpack.Packer().pack
         return {
             "op": "users",
             "changed": [
@@ -194,7 +197,7 @@ class Acl:
                     user.enabled,
                     user.nopass,
                     list(user.passwords),
-                    [selector.compile(self.catalog) for selector in user.selectors],
+                    pack([selector.compile(self.catalog) for selector in user.selectors]),
                     (lost or {}).get(user.name),
                 ]
                 for user in changed

@@ -8,7 +8,7 @@ changed user as a list of these fields:
     enabled
     nopass
     passwords   SHA-256 hashes
-    selectors   the user's rules, in the form that `Permissions.assign` takes
+    selectors   the user's rules, in the form that `Permissions.assign` takes, as MessagePack
     channels    if the user has lost access to channels, the patterns still allowed; else None
 
 A client is disconnected if it is subscribed to a channel that its user has lost.
@@ -36,8 +36,6 @@ from sessions.acl.permissions import (
 from sessions.stats.client_info import ClientInfo
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from protocol.commands import Command
     from protocol.table import NativeTable
     from sessions.acl.permissions import CompiledSelector
@@ -78,9 +76,9 @@ class Account:
     packed: bytes = UNRESTRICTED  # as objects, the selectors would be a third of a user's memory
 
     @property
-    def selectors(self) -> Sequence[CompiledSelector]:
+    def selectors(self) -> list[CompiledSelector]:
         """The rules from which `permissions` was compiled."""
-        selectors: Sequence[CompiledSelector] = msgpack.unpackb(self.packed)
+        selectors: list[CompiledSelector] = msgpack.unpackb(self.packed)
         return selectors
 
     def accepts(self, password: bytes) -> bool:
@@ -139,8 +137,8 @@ class Accounts:
             self.by_name[name] = self.by_number[number] = account
             account.enabled, account.nopass = enabled, nopass
             account.passwords = tuple(passwords)
-            account.packed = msgpack.packb(selectors)
-            account.permissions.assign(list(selectors))
+            account.packed = selectors
+            account.permissions.assign(account.selectors)
             if channels is not None:
                 lost[number] = channels
         return lost

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import replace
 
+import msgpack
 import pytest
 
 from protocol.replies import replies
@@ -75,7 +76,7 @@ def test_an_error_does_not_overtake_a_returned_command():
 
 def test_a_restricted_user_pipelines_scripts_up_to_a_denied_command():
     world = calm_world(1, CALM)
-    user = [1, b"default", True, True, [], [[None, [(b"k*", 3)], None, []]], None]
+    user = [1, b"default", True, True, [], msgpack.packb([[None, [(b"k*", 3)], None, []]]), None]
     for_all = {"changed": [user], "removed": [], "caller": 0}
     world.workers[0].host.dispatcher.change_users(for_all)
     client, script = Connection(world, 1), ("EVAL", PUSH, 1, A, A, "x")

@@ -7,7 +7,7 @@ from typing import Any
 from protocol.table import NativeTable
 from router.acl.users import Acl
 from router.config import Config
-from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER
+from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER, UNRESTRICTED
 from sessions.acl.permissions import Permissions
 
 
@@ -19,8 +19,7 @@ def password_message(password: str) -> dict[str, Any]:
     from router.acl.rules import hashed
 
     hashes = [hashed(password.encode())] if password else []
-    everything = [[None, None, None, []]]
-    user = [DEFAULT_NUMBER, DEFAULT_USER, True, not password, hashes, everything, None]
+    user = [DEFAULT_NUMBER, DEFAULT_USER, True, not password, hashes, UNRESTRICTED, None]
     return {"op": "users", "changed": [user], "removed": [], "caller": 0}
 
 
