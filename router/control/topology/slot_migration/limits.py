@@ -252,7 +252,7 @@ class Limits:
             vacated.slack = memory["slack"]
         vacated.holes = min(max(memory["slack"] - vacated.slack, 0), vacated.moved)
         vacated.stubborn = min(vacated.stubborn, vacated.holes)
-        return needs.Shard(memory, SlotSize(used, used), vacated.holes)
+        return needs.Shard(memory, SlotSize(used, used), vacated.holes, vacated.moved)
 
     async def fit(
         self, job: Job, giver: Child, taker: Child, slots: list[int]

@@ -28,6 +28,8 @@ PIN_FACTOR: Final = 16
 CHANGED_SHARE: Final = 1 / 8
 """The share of the data that clients are assumed to modify during a save."""
 NEGLIGIBLE_BYTES: Final = 2 << 20
+RETURN_SHARE: Final = 1 / 32
+"""Keys that move back may overflow their holes by this share of the data."""
 TOLERANCE: Final = 0.01
 """The precision of maxmemory."""
 
@@ -63,6 +65,7 @@ class Shard(NamedTuple):
     memory: ShardMemory
     content: SlotSize
     holes: int = 0
+    vacated: int = 0  # the bytes that have left it, and not been replaced by other moves
 
 
 class Transfer(NamedTuple):
@@ -112,7 +115,10 @@ def estimate(server: Server, transfers: Sequence[Transfer], count: int, in_trans
     lasting += max(count - server.count, 0) * footprint.PROCESS_BYTES
     memory = lasting + in_transit
     # A plan that keeps no memory takes none from the clients. So a stopped one can be reversed.
-    if lasting and lasting + server.earlier > NEGLIGIBLE_BYTES:
+    vacated = Counter({number: shard.vacated for number, shard in server.shards.items()})
+    is_return = count <= server.count and arriving <= vacated
+    negligible = max(NEGLIGIBLE_BYTES, server.used * RETURN_SHARE * is_return)
+    if lasting and lasting + server.earlier > negligible:
         save = footprint.save_bytes(int(server.used * CHANGED_SHARE), max(count, server.count))
         memory = lasting + max(in_transit, save)  # no save runs during a batch
         unused = server.maxmemory - server.used

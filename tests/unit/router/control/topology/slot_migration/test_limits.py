@@ -123,7 +123,8 @@ def test_a_plan_leaves_room_to_reach_maxmemory(rig):
     assert not rig.assess(range(10)).refusal
 
 
-def test_a_move_that_the_watchdog_stops_can_go_back(rig):
+@pytest.mark.parametrize("refilled_mb", [0, 10])
+def test_a_move_that_the_watchdog_stops_can_go_back(rig, refilled_mb):
     rig.sizes, rig.spare = [HASHES] * 1024, 400 * MB
     rig.config.values["maxmemory"] = 1124 * MB
     with pytest.raises(Refused, match="stopped at slot"):
@@ -131,7 +132,10 @@ def test_a_move_that_the_watchdog_stops_can_go_back(rig):
     moved = range(rig.owners.index(1))
     assert len(moved) > 200
     assert rig.spare > 100 * MB
+    rig.memory[1]["slack"] -= refilled_mb * MB
+    rig.spare = 20 * MB if refilled_mb else rig.spare
     assert not rig.assess(moved, 1).refusal
+    rig.job = Job(2, [], 1, 0, state="moving", is_admitted=True)
     rig.move(moved, 1)
 
 
