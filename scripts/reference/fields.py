@@ -21,7 +21,7 @@ ALWAYS = {
         "shape_mode": "`auto`, `fixed`, or `manual` if slots were placed by hand.",
         "shape_max": "The most shards that `shards auto` would use.",
         "shape_target": "The number of shards after the current resize.",
-        "shape_resizing": "1 during a resize.",
+        "shape_resizing": "1 during an automatic resize.",
         "shape_reason": "Why the server has this number of shards.",
         "shape_outlook": "What would change that number.",
         "shape_obstacle": "What prevents a change at the moment.",
