@@ -1059,7 +1059,7 @@ cdef int collect_protected(lua_State *L) noexcept:
 
 
 cdef void free_garbage(Machine *m) noexcept:
-    """Memory has run out. Lua does not look for garbage then, and had none for the next script."""
+    """Collect what an aborted script has left. Lua would wait until its heap has grown further."""
     m.exhausted = False
     m.bytes_max *= 2                # the collector itself may want some
     lua_cpcall(m.state, collect_protected, NULL)
@@ -1405,7 +1405,7 @@ cdef class Interpreter:
                  Buffer *out) noexcept:
         cdef Machine *m = &self.machine
         cdef lua_State *L = m.state
-        cdef size_t start = out.used
+        cdef size_t start = out.used, heap_bytes = m.used
         cdef int step = DEADLINE_INSTRUCTIONS if self.caller.deadline_ns else HOOK_INSTRUCTIONS
         if unlikely(step != self.hook_step):
             reset_hook(self, step)
@@ -1441,7 +1441,7 @@ cdef class Interpreter:
         if unlikely(m.moved_globals or m.stopped_gc):
             m.moved_globals = m.stopped_gc = False
             restore_interpreter(L)
-        if unlikely(m.exhausted):
+        if unlikely(m.exhausted or (m.ended and m.used > heap_bytes + <size_t>SMALL_BYTES)):
             free_garbage(m)
         if unlikely(m.thrifty != (m.used > SMALL_BYTES)):
             m.thrifty = not m.thrifty
