@@ -14,10 +14,21 @@ from protocol.unlimited cimport RUN_UNLIMITED
 from sessions.acl.permissions cimport Permissions
 from sessions.buffers.input cimport input_free, input_size
 from sessions.buffers.output cimport output_bytes, output_free, output_is_whole
-from sessions.buffers.ring cimport ring_count, ring_free, ring_is_whole
+from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_free, ring_is_whole
 from sessions.stats.feed cimport Feed
 
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+
+
+cdef bint awaits_runs(ClientState client, uint32_t count) noexcept:
+    """Whether a shard has yet to answer one of its oldest `count` runs in flight."""
+    cdef const Pending *pending
+    cdef uint32_t i
+    for i in range(count):
+        pending = ring_at(&client.ring, client.ring.head + i)
+        if pending.shard >= 0 and not pending.done:
+            return True
+    return False
 
 
 cdef class Subscribed:
@@ -183,14 +194,17 @@ cdef class ClientState:
         """Whether commands that Redis would have run by now are held up; see net/orphans."""
         if self.state & STATE_CLOSED or self.is_link or self.waits_indefinitely:
             return False
+        cdef uint32_t count = ring_count(&self.ring)
+        if self.state & STATE_BLOCKED and (
+            self.last_command < 0 or self.rules.table.specs[self.last_command].flags & FLAG_BLOCKING
+        ):
+            return count > 1 and awaits_runs(self, count - 1)
         # A shard may return a script, or a block with one, without having run it.
-        if self.state & STATE_BLOCKED:
-            return self.last_command >= 0 and not (
-                self.rules.table.specs[self.last_command].flags & FLAG_BLOCKING)
-        if self.attention & ATTENTION_SCRIPT and ring_count(&self.ring):
+        if self.state & STATE_BLOCKED or (self.attention & ATTENTION_SCRIPT and count):
             return True
-        return bool(self.state & (STATE_BARRIER | STATE_PAUSED | STATE_THROTTLED)
-                    and not self.state & STATE_CLOSING
+        if awaits_runs(self, count):      # a shard may have deferred or parked them
+            return True
+        return bool(self.state & STATE_WAITS and not self.state & STATE_CLOSING
                     and (input_size(&self.input) or self.attention & ATTENTION_MULTI))
 
     @property

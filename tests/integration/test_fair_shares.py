@@ -56,9 +56,7 @@ def assert_interleaved(server, commands, keys):
         assert any(totals - {0, COUNT} for totals in runs)
 
 
-@pytest.mark.parametrize("keys", ["a", "abc"])
-@pytest.mark.parametrize("kind", ["script", "sort", "exec"])
-def test_a_slow_pipeline_lets_others_in_and_keeps_its_order(server, kind, keys):
+def slow_pipeline(server, kind, keys):
     commands = []
     for key in keys:
         replicas.call(server, "RPUSH", f"{{{key}}}list", *(n * 7919 % 4001 for n in range(4000)))
@@ -69,7 +67,13 @@ def test_a_slow_pipeline_lets_others_in_and_keeps_its_order(server, kind, keys):
             "sort": work,
             "exec": [("MULTI",), *work, ("EXEC",)],
         }[kind]
-    assert_interleaved(server, commands, keys)
+    return commands
+
+
+@pytest.mark.parametrize("keys", ["a", "abc"])
+@pytest.mark.parametrize("kind", ["script", "sort", "exec"])
+def test_a_slow_pipeline_lets_others_in_and_keeps_its_order(server, kind, keys):
+    assert_interleaved(server, slow_pipeline(server, kind, keys), keys)
 
 
 def test_a_slow_pipeline_at_a_shard_port_lets_others_in(own_server):
@@ -81,6 +85,18 @@ def test_a_pipeline_of_several_windows_runs_to_its_end_after_its_client_has_clos
     with server.client() as loader:
         loader.send(b"".join(encode("INCR", key) for key in "abc" * 240))
     until(lambda: replicas.call(server, "GET", "c") == b"$3\r\n240\r\n")
+
+
+@pytest.mark.parametrize("keys", ["a", "abc"])
+@pytest.mark.parametrize("kind", ["script", "sort", "exec", "blocking"])
+def test_a_slow_pipeline_runs_to_its_end_after_its_client_has_closed(server, kind, keys):
+    commands = slow_pipeline(server, kind.replace("blocking", "sort"), keys)
+    commands += [("BLPOP", "{a}queue", 0)] * (kind == "blocking")
+    with server.client() as loader:
+        loader.send(b"".join(encode(*one) for one in [("PING",), *commands]), receive=False)
+    with server.client(60) as client:
+        until(lambda: sum(int(count or 0) for count in ask(client, "MGET", *keys)) == COUNT)
+    replicas.await_info(server, "clients", blocked_clients=0)
 
 
 @pytest.mark.parametrize("size", [100_000, 1_000_000])
@@ -151,6 +167,7 @@ def test_a_script_may_pass_maxmemory_but_not_by_far(server, step, keys):
         error = client.call("EVAL", script, len(keys), *keys, 20_000)
         assert b"used too much memory and was rolled back" in error
         assert client.call("DBSIZE") == b":0\r\n"
+        assert int(replicas.info(server, "memory")["used_memory_lua"]) < 32 << 20
         until(lambda: client.call("SET", "room", 1) == OK)
         assert client.call("EVAL", script, len(keys), *keys, 200) == b"$-1\r\n"
 

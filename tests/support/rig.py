@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
@@ -116,6 +117,7 @@ class Rig:
         self.gone = 0
         self.flushes_later = 0  # how many delayed flushes the dispatcher has requested
         self.ended: list[Any] = []  # sessions whose input ended while they were waiting
+        self.loop = Mock(spec=["call_later"])  # its timers never fire
         self.input_ended = self.ended.append
         self.broken: list[int] = []  # shards that sent a malformed message
         self.shards = [Shard(1) for _ in range(shards)]
