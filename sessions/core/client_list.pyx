@@ -6,7 +6,7 @@ from protocol.version import REPORTED
 
 cimport cython
 from cpython.object cimport Py_TYPE
-from libc.stdint cimport int64_t
+from libc.stdint cimport int64_t, uint32_t
 from libc.string cimport strlen
 
 from actors.ipc.page cimport (
@@ -18,7 +18,7 @@ from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns
 from protocol.numbers cimport format_int64
 from sessions.buffers.input cimport input_free, input_size
 from sessions.buffers.output cimport Block, output_bytes, output_empty
-from sessions.buffers.ring cimport Pending, ring_free, ring_is_empty, ring_unsent
+from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_free, ring_is_empty, ring_unsent
 from sessions.core.rules cimport CLASS_PUBSUB, CLASS_REPLICA, ClientRules
 from sessions.core.state cimport (
     ATTENTION_MULTI, ATTENTION_SUBSCRIBED, STATE_CLOSED, STATE_CLOSING, STATE_PAUSED,
@@ -36,6 +36,18 @@ logger = logging.getLogger("shardis")
 cdef inline size_t touched(const Buffer *buffer) noexcept nogil:
     """Resident size of a buffer. A large one grows by doubling, and its end is not mapped yet."""
     return min(buffer.size, buffer.used + <size_t>UNTOUCHED_BYTES_MIN)
+
+
+cdef size_t coordinated_bytes(ClientState client) noexcept:
+    """The requests and partial replies that its cross-shard transactions hold here. O(ring)"""
+    cdef const Pending *pending
+    cdef size_t total = 0
+    cdef uint32_t i
+    for i in range(ring_count(&client.ring)):
+        pending = ring_at(&client.ring, client.ring.head + i)
+        if pending.shard < 0:
+            total += pending.bytes
+    return total
 
 
 cdef void add_field(Buffer *line, const char *name, const char *value, size_t n) noexcept:
@@ -228,7 +240,7 @@ cdef class ClientListEntry(ClientState):
         return (
             <size_t>Py_TYPE(self).tp_basicsize + touched(&self.input.buffer) + self.unsent()
             + touched(&self.output.tail) - self.output.tail.used
-            + self.ring.size * sizeof(Pending)
+            + self.ring.size * sizeof(Pending) + coordinated_bytes(self)
             # Small arguments are free, so that setting the limit does not exceed it.
             + (self.argument_bytes if self.argument_bytes > UNTOUCHED_BYTES_MIN else 0)
             + (0 if self.waiting is None

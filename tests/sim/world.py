@@ -209,7 +209,8 @@ class SimHost(Host):
         self.coordinator.orders_events = options.may_order_events and worker.world.seed % 5 == 4
         # Without the shared page, a worker assumes that keyspace events have subscribers.
         if worker.world.seed % 5 != 4 and worker.index < worker.world.page.workers:
-            self.dispatcher.set_client_limit(worker.world.page, False, worker.index, 0)
+            limit = 1 << 40 if worker.world.seed % 3 == 0 else 0  # never reached, but accounted
+            self.dispatcher.set_client_limit(worker.world.page, False, worker.index, limit)
         if options.transactions_max is not None:
             self.transactions.semaphore = asyncio.Semaphore(options.transactions_max)
             self.blocked.attempts_max = options.transactions_max

@@ -54,6 +54,8 @@ cdef int cancel_runs(WorkerState worker, Session session) except -1:
     cdef int32_t shard = -1
     if session.pinned >= 0:
         return 0
+    if worker.client_limit and worker.coordinator.open:
+        worker.coordinator.drop_replies(session)
     if session.state & STATE_BLOCKED:
         note_departure(worker.sequencer, session.id)
     while sequence != session.ring.head:

@@ -10,7 +10,9 @@ from protocol.instants import instant_us, time_reply
 from sessions.stats.disconnections import close_for_output
 
 cimport cython
-from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport (
+    INT64_MAX, UINT32_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t,
+)
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr, memcmp, memset
 
@@ -52,11 +54,12 @@ from router.worker.dispatch.spreading cimport append_shares
 from router.worker.dispatch.stream_reads cimport (
     add_stream_read, count_streams, list_streams, match_streams,
 )
+from router.worker.dispatch.weighing cimport weigh_reply
 from sessions.buffers.output cimport (
     output_bytes, output_free, output_pop_block, output_seal, output_splice,
 )
 from sessions.buffers.queue cimport add_command, split_command
-from sessions.buffers.ring cimport ring_at, ring_is_empty
+from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
 )
@@ -219,6 +222,16 @@ cdef Slice flatten(Output *output, bint is_last) noexcept:
     return Slice(output.tail.data, output.tail.used)
 
 
+cdef void drop_reply(Participant *participant) noexcept:
+    """Free a shard's reply. None of its blocks may be in flight."""
+    cdef Item *item = participant.first
+    output_free(&participant.output)
+    participant.reply = Slice(b"_\r\n", 3)      # for the stats
+    while item != NULL:
+        item.reply = participant.reply
+        item = item.next
+
+
 @cython.final
 @cython.internal
 cdef class Coordination(Member):
@@ -248,7 +261,7 @@ cdef class Coordination(Member):
     cdef dict slow                  # offset in `request` -> nanoseconds; or None
     cdef int64_t watched_until_ms   # the earliest deadline of a watched key
     cdef uint64_t total             # the sum, the streams with entries, or the keys up to an error
-    cdef uint64_t reply_bytes       # from all shards, if the client has a hard output limit
+    cdef uint64_t reply_bytes       # from all shards, if a limit applies to the client
     cdef RunHeader run              # what all its runs have in common
     cdef TransactionHeader label
     cdef Participant *participants  # owned, in shard order
@@ -305,7 +318,8 @@ cdef class Coordination(Member):
         describe_client(&self.run, session)
         self.run.client = self.slot
         self.run.flags = RUN_INTERNAL | session.run_flags & RUN_NO_TOUCH
-        if unlikely(session.rules.output_hard[session.output_class]) and not is_merged(policy):
+        if unlikely(session.rules.output_hard[session.output_class]
+                    or (self.batches.client_limit and not self.writes)) and not is_merged(policy):
             self.run.flags |= RUN_FOR_CLIENT
         return 0
 
@@ -762,8 +776,8 @@ cdef class Coordination(Member):
             self.take_long(&participant.output)
         elif self.phase != PHASE_RELEASE:
             self.parse(participant)
-            if unlikely(self.run.flags & RUN_FOR_CLIENT) and not self.is_planned:
-                self.drop_if_oversize(participant)
+            if unlikely(self.run.flags & RUN_FOR_CLIENT or self.batches.client_limit):
+                self.limit_reply(participant)
         participant.pending = False
         return self.advance()
 
@@ -785,19 +799,25 @@ cdef class Coordination(Member):
             output_pop_block(output)
         return 0
 
-    cdef void drop_if_oversize(self, Participant *participant) noexcept:
-        """Free a reply if those of all shards so far exceed the client's hard output limit."""
+    cdef int limit_reply(self, Participant *participant) except -1:
+        """Apply the client's hard output limit and maxmemory-clients to one shard's reply."""
         cdef Session session = <Session>self.batches.slots[self.client]
-        cdef Item *item = participant.first
+        cdef Pending *pending = ring_at(&session.ring, self.sequence)
+        cdef size_t size = min(participant.reply.size, <size_t>(UINT32_MAX - pending.bytes))
+        if is_merged(self.policy):      # the client gets only the result
+            return 0
         self.reply_bytes += participant.reply.size
-        if (self.reply_bytes > OVERSIZE_BYTES_MIN
-                and 0 < session.rules.output_hard[session.output_class] < self.reply_bytes):
-            self.is_oversize = True
-            output_free(&participant.output)
-            participant.reply = Slice(b"_\r\n", 3)      # for the stats
-            while item != NULL:
-                item.reply = participant.reply
-                item = item.next
+        cdef bint is_oversize = (
+            self.reply_bytes > OVERSIZE_BYTES_MIN and not self.is_planned
+            and 0 < session.rules.output_hard[session.output_class] < self.reply_bytes)
+        self.is_oversize |= is_oversize
+        if self.batches.client_limit and not is_oversize:
+            pending.bytes += size
+            session.ring.bytes += size
+            weigh_reply(session, size)
+        if is_oversize or session.state & STATE_CLOSED:
+            drop_reply(participant)
+        return 0
 
     cdef int parse(self, Participant *participant) except -1:
         """Validate a reply while its sender is known, and locate its elements. O(elements)"""
@@ -1063,7 +1083,12 @@ cdef class Coordination(Member):
         elif not session.state & STATE_CLOSED:
             self.answer(session, elapsed, size)
         self.merged = None
+        if unlikely(size > BULK_BYTES_MIN):     # RELEASE may queue behind many other replies
+            for participant in self.participants[:self.count]:
+                if participant.blocks == 0:
+                    output_free(&participant.output)
         if reads_values(self.policy) and self.error is None and not self.is_long:
+            size = max(size, self.reply_bytes)      # with those that were dropped
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
         if self.batches.pacer is not None:
@@ -1546,6 +1571,18 @@ cdef class Coordinator(Labeler):
         while self.long_waiting and len(self.long_reads) < LONG_READS_MAX:
             resume_waiting(self.long_waiting.popleft())
         return 0
+
+    def drop_replies(self, Session session not None):
+        """Free the partial replies to a client that has gone. O(clients + transactions)"""
+        cdef Coordination transaction
+        cdef Participant *participant
+        for transaction in self.transactions:
+            if (transaction is not None and transaction.client == session.slot
+                    and transaction.reply_bytes
+                    and transaction.phase not in (PHASE_RELEASE, PHASE_IDLE)):
+                for participant in transaction.participants[:transaction.count]:
+                    if not participant.pending:
+                        drop_reply(participant)
 
     def cancel_long_reads(self):
         """Abort those whose client has gone. A merge notices that by itself."""

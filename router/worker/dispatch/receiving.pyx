@@ -29,6 +29,7 @@ from router.worker.dispatch.move_guard cimport unlink_command
 from router.worker.dispatch.rerouting cimport take_returned, take_returned_pipeline
 from router.worker.dispatch.shard_set cimport shard_add, shard_after, shard_remove
 from router.worker.dispatch.state cimport WorkerState, executed_of, duplicate
+from router.worker.dispatch.weighing cimport WEIGHED_BYTES_MIN, weigh_reply
 from sessions.buffers.output cimport (
     Block, Output, _release_buffer, block_free, block_new, output_append_block,
 )
@@ -42,8 +43,6 @@ from sessions.push.tracking cimport Trackers
 
 # From one link. Then the replies are written out, while they are still in the CPU's cache.
 cdef Knob RECEIVED_BYTES_MAX = knob("received-bytes", 512 << 10, lowest=256)
-
-cdef size_t WEIGHED_BYTES_MIN = 64 << 10    # of replies to one client
 
 logger = logging.getLogger("shardis")
 
@@ -243,15 +242,6 @@ cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) ex
     return 0
 
 
-cdef int weigh_reply(Session session, size_t size) except -1:
-    """Apply maxmemory-clients as replies arrive, also to those that are out of order."""
-    session.unchecked += size
-    if session.unchecked >= WEIGHED_BYTES_MIN and session.id:
-        session.unchecked = 0
-        session.weigh()
-    return 0
-
-
 cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHeader *part,
                     const char *data) except -1:
     cdef ShardState *state = &worker.shards[shard]
@@ -288,7 +278,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
             append_block(worker, session.slot, output, shard, part.bulk)
             pending.writes = True   # a reply that has begun can't become an error any more
     if unlikely(worker.client_limit):
-        weigh_reply(session, WEIGHED_BYTES_MIN if part.flags & PART_BULK else part.bytes)
+        weigh_reply(session, <size_t>WEIGHED_BYTES_MIN if part.flags & PART_BULK else part.bytes)
     pending.commands -= part.commands
     if likely(part.status == PART_DONE):
         state.bytes_in_flight -= pending.bytes

@@ -9,7 +9,8 @@ inbox.pxd decides which message is next; answers.pxd has what is sent, parked.px
 that must wait for keys or bytes.
 
 While a worker is stalled (answers.pxd) its clients' runs are parked. The worker's own runs (RUN_INTERNAL)
-still execute: others may wait for what only they can end.
+still execute: others may wait for what only they can end. Lock-free reads that it passes on to a
+client (RUN_FOR_CLIENT) are parked too.
 """
 
 from operator import itemgetter

@@ -18,6 +18,7 @@ from protocol.envelope cimport (
     parts_left, run_size,
 )
 from protocol.native cimport likely, unlikely
+from protocol.oversize cimport RUN_FOR_CLIENT
 from protocol.reply cimport reply_integer
 from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
@@ -46,6 +47,7 @@ cdef enum:
     LOCKED_KEYS_AT = 3                  # the first argument of SHARDIS.LOCK that is a key
     SPARE_MAX = 64
 
+cdef uint32_t FLAG_READONLY = F.READONLY
 cdef dict LOCK_MODES = {b"reads": MODE_READS_ALL, b"alone": MODE_ALONE}
 assert F.WRITE == WRITES
 
@@ -193,10 +195,11 @@ cdef int queue_on_keys(ParkedRuns parks, ParkedRun parked) except -1:
     cdef const char *raw = commands_of(run) + parked.offset
     cdef Ticket ticket = parked.ticket
     cdef uint32_t i
-    if run.flags & (RUN_BULK | RUN_TRANSACTION) or parked.deferred_to:
+    if run.flags & RUN_BULK or parked.deferred_to or (
+            run.flags & RUN_TRANSACTION and not is_client_read(parks, run)):
         return 0
     parked.later = []
-    if run.flags & RUN_ATOMIC:
+    if is_atomic(run):
         if ticket is None:
             parked.ticket = ticket_of_run(parks, parked)
             parks.locks.request(parked.ticket)
@@ -249,13 +252,24 @@ cdef int park(ParkedRuns parks, Peer peer, ParkedRun parked) except -1:
     return 0
 
 
-cdef inline bint is_stalled(Peer peer, const RunHeader *run) noexcept:
-    return peer.stalled and not run.flags & RUN_INTERNAL
+cdef bint is_client_read(ParkedRuns parks, const RunHeader *run) noexcept:
+    """Whether this is part of a lock-free cross-shard read, for a client with a memory limit."""
+    cdef uint32_t i
+    if not run.flags & RUN_FOR_CLIENT or (run.flags & RUN_TRANSACTION and not is_one_phase(run)):
+        return False
+    for i in range(run.commands):
+        if not parks.runner.table.specs[headers_of(run)[i].id].flags & FLAG_READONLY:
+            return False
+    return True
 
 
-cdef bint is_ready(Peer peer, ParkedRun parked) except -1:
+cdef inline bint is_stalled(ParkedRuns parks, Peer peer, const RunHeader *run) noexcept:
+    return peer.stalled and (not run.flags & RUN_INTERNAL or is_client_read(parks, run))
+
+
+cdef bint is_ready(ParkedRuns parks, Peer peer, ParkedRun parked) except -1:
     cdef const RunHeader *run = run_of(parked)
-    if is_stalled(peer, run) or parked.deferred_to:
+    if is_stalled(parks, peer, run) or parked.deferred_to:
         return False
     if parked.ticket is not None:
         return parked.ticket.missing == 0
@@ -271,7 +285,7 @@ cdef int resume(ParkedRuns parks, uint32_t link, client) except -1:
     while waiting:
         if answers.out_link != link or answers.out.used > answers.cut_at:
             answers.send()
-        if not is_ready(peer, waiting[0]):
+        if not is_ready(parks, peer, waiting[0]):
             break
         parks.runner.start_batch()
         answers.out_link = link
@@ -759,8 +773,8 @@ cdef class ParkedRuns:
             if run.flags & RUN_RELEASE and not is_one_phase(run):
                 abort_lock_request(self, peer.runs[run.client])
         elif is_atomic(run) and likely(
-                self.locks.tickets == 0 and not run.flags & RUN_BULK and not is_stalled(peer, run)
-                and not should_defer(self, run)):
+                self.locks.tickets == 0 and not run.flags & RUN_BULK
+                and not is_stalled(self, peer, run) and not should_defer(self, run)):
             return execute_all(self, run, commands_of(run))
         return self.run_rest_or_park(link, run, 0, commands_of(run))
 
@@ -772,7 +786,7 @@ cdef class ParkedRuns:
         parked.link = link
         parked.at = done
         parked.offset = raw - commands_of(run)
-        if (has_parked(peer, run.client) or not is_ready(peer, parked)
+        if (has_parked(peer, run.client) or not is_ready(self, peer, parked)
                 or not execute_run(self, parked)):
             park(self, peer, parked)
         return 0
@@ -850,8 +864,10 @@ cdef class ParkedRuns:
         cdef ParkedRun parked
         for waiting in peer.runs.values():
             for parked in waiting:
-                if is_one_phase(run_of(parked)):
+                if is_one_phase(run_of(parked)) and not parked.dropped:
                     orphan(self, parked)
+                    if parked.ticket.missing == 0 and parked.ticket not in self.locks.granted:
+                        self.locks.granted.append(parked.ticket)    # it only waited for its worker
                 else:
                     drop(self, parked)
         peer.runs.clear()

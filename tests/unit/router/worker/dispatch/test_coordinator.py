@@ -437,6 +437,21 @@ def test_few_are_open_whose_replies_are_large(rig: Rig) -> None:
     assert coordinator.open == 3
 
 
+@pytest.mark.parametrize("is_exec", [False, True])
+def test_partial_replies_count_towards_maxmemory_clients(rig: Rig, is_exec: bool) -> None:
+    rig.dispatcher.coordinator.orders_all = True
+    rig.dispatcher.set_client_limit(SharedPage(1, 3), False, 0, 100_000)
+    client, keys = rig.client(), [rig.key(0), rig.key(1)]
+    block = [["MULTI"], *(["MGET", key] for key in keys), ["EXEC"]]
+    rig.send(client, *(block if is_exec else [["MGET", *keys]]))
+    for shard in (0, 1):
+        (run,) = rig.shards[shard].runs()
+        rig.shards[shard].answer(reply_to(run, b"*1\r\n$150000\r\n%b\r\n" % (b"x" * 150_000)))
+        rig.tick()
+        assert client.session.closed
+    assert rig.dispatcher.coordinator.open == 0
+
+
 def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
     """Commands with small replies do not wait behind cross-shard MGETs with large replies."""
     coordinator = rig.dispatcher.coordinator

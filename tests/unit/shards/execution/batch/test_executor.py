@@ -14,6 +14,7 @@ import pytest
 from actors.ipc.mailbox import MemoryLink
 from protocol.errors import CommandError
 from protocol.reply import Reply
+from protocol.run_flags import FOR_CLIENT
 from protocol.slots import SLOTS, key_slot
 from shards.lane.context import Context
 from tests.probes import methods
@@ -780,6 +781,28 @@ def test_runs_behind_a_large_command_wait_for_the_worker_too() -> None:
     reply = b"$3000\r\n%b\r\n" % (b"x" * 3000) * 30 + b":70000\r\n"
     assert [data[i] for i in range(1, 4)] == [reply] * 3
     assert shard.executor.unfinished == 0
+
+
+@pytest.mark.parametrize("flags", [0, RUN_TRANSACTION | RUN_AT_ONCE])
+@pytest.mark.parametrize("worker_dies", [False, True])
+def test_cross_shard_reads_wait_for_a_stalled_worker_in_order(
+    flags: int, worker_dies: bool
+) -> None:
+    shard = Shard()
+    shard.executor.answers.unread_bytes_max = 2000
+    value = b"x" * 3000
+    shard.call("SET", "k", value)
+    shard.call("GET", "k")
+    part = part_at_once(7, ["GET", "k"]) if flags else run([["GET", "k"]], client=7)
+    part.flags = RUN_INTERNAL | FOR_CLIENT | flags
+    shard.send(part, part_at_once(8, ["SET", "k", "new"]))
+    assert shard.parts() == []
+    if worker_dies:
+        shard.executor.remove_links(0)
+        assert shard.executor.locks.tickets == 0
+    else:
+        read(shard, 3000)
+        assert [one.data for one in shard.parts()] == [b"$3000\r\n%b\r\n" % value, b"+OK\r\n"]
 
 
 def test_a_worker_that_has_gone_leaves_nothing_held() -> None:
