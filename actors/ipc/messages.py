@@ -540,9 +540,9 @@ _Common = (
 )
 
 
-# An index build has run out of memory. The router passes this from one shard to the others.
+# An index build has run out of memory. The router passes this to all shards, and then replies.
 class AbandonIndex(Op[Literal["abandon-index"]]):
-    command: list[bytes]  # the index's FT.CREATE
+    builds: list[tuple[list[bytes], list[bytes]]]  # FT.CREATE, and the fields; [] means all
     maxmemory: int
 
 

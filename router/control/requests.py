@@ -79,7 +79,7 @@ class Requests:
                     workers = [one for one in supervisor.workers if one.ready and not one.is_stuck]
                     supervisor.notify(workers[:1], {"op": "idle-indexes"})
             case "abandon-index":
-                supervisor.notify([one for one in supervisor.shards if one is not child], message)
+                return supervisor.ask(supervisor.shards, message)
             case "libraries":
                 return libraries_beside(supervisor, child)
             case "recover" | "recovered" | "together":

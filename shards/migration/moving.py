@@ -491,6 +491,7 @@ class Moving:
     def _tell_search(self, migrating: list[int]) -> None:
         if self._context.search is not None:
             self._context.search.follower.set_migrating(migrating)
+            self._context.search.share_stops()  # a new shard has only the definitions
 
     def _show(self, slots: Iterable[int]) -> None:
         found = self._hidden.intersection(slots)

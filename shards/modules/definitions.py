@@ -5,7 +5,7 @@ Only the commands that create an index are saved, not its contents.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.definitions import libraries_in, pack_search, search_commands
 from protocol.errors import CommandError
@@ -13,14 +13,20 @@ from protocol.errors import CommandError
 if TYPE_CHECKING:
     from shards.lane.context import Context
 
+PENDING: Final = b"PENDING"
+"""The subcommand of FT._RESTOREIFNX that names an added field whose build ran out of memory."""
 
-def current_definitions(ctx: Context) -> list[bytes]:
+
+def current_definitions(ctx: Context, *, with_hints: bool = False) -> list[bytes]:
     """Return the shard's function libraries and search index definitions, serialized.
 
-    The format is described in persistence/rdb/definitions.
+    The format is described in persistence/rdb/definitions. Without `Catalog.hints`, the result is
+    the same on all shards.
     """
-    indexes = [] if ctx.search is None else pack_search(ctx.search.commands())
-    return [*ctx.scripts.functions.codes, *indexes]
+    commands = []
+    if ctx.search is not None:
+        commands = ctx.search.commands() + (ctx.search.hints() if with_hints else [])
+    return [*ctx.scripts.functions.codes, *pack_search(commands)]
 
 
 def restore_definitions(ctx: Context, definitions: list[bytes], policy: bytes) -> None:

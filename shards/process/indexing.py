@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.control import ControlClosed, ControlFailure
+
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from actors.ipc.messages import AbandonIndex
     from actors.ipc.page import SharedPage
@@ -42,8 +45,9 @@ class Indexing:
         self._has_all_keys = False
         self.on_idle_indexes: Callable[[], object] = lambda: None
         """Called repeatedly on shard 0 while a TEMPORARY index has exceeded its idle time."""
-        self.on_abandoned: Callable[[AbandonIndex], object] = lambda message: None
-        """Must pass the message to the other shards' `abandon`."""
+        self.ask_router: Callable[[AbandonIndex], Awaitable[object]] = self.abandon
+        """Must pass the message to every shard's `abandon`, and wait for them."""
+        self._sharing: asyncio.Task[None] | None = None
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:
@@ -78,13 +82,24 @@ class Indexing:
         self._catalog = catalog
         catalog.on_work = self._wake
         catalog.has_all_keys = lambda: self._has_all_keys
-        catalog.on_abandoned = lambda command, maxmemory: self.on_abandoned(
-            {"op": "abandon-index", "command": command, "maxmemory": maxmemory}
-        )
+        catalog.on_stops = self._start_sharing
 
-    def abandon(self, message: AbandonIndex) -> None:
+    def _start_sharing(self, message: AbandonIndex) -> None:
+        self._sharing = self._loop.create_task(self._share(message))
+
+    async def _share(self, message: AbandonIndex) -> None:
+        assert self._catalog is not None
+        with suppress(ControlClosed, ControlFailure):
+            await self.ask_router(message)
+        self._catalog.stops_shared()
+
+    async def abandon(self, message: AbandonIndex) -> None:
+        """Give up builds, and return once their memory is free."""
         if self._catalog is not None:
-            self._catalog.abandon(list(message["command"]), message["maxmemory"])
+            self._catalog.abandon(message)
+            while disposal := self._catalog.follower.disposal:
+                disposal.step()
+                await asyncio.sleep(0)
 
     def _wake(self) -> None:
         """Schedule background indexing, and tell the I/O workers which indexes are being built.

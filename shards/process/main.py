@@ -149,8 +149,8 @@ class ShardProcess:
         )
         self.indexing = Indexing(self.loop, self.executor, boot.page, boot.index)
         self.indexing.on_idle_indexes = partial(self.router.notify, {"op": "idle-indexes"})
-        self.indexing.on_abandoned = self.router.notify
-        self.saving.libraries = partial(current_definitions, context)
+        self.indexing.ask_router = self.router.ask
+        self.saving.libraries = partial(current_definitions, context, with_hints=True)
         self.flush_gate = FlushGate(
             boot,
             self.loop,
@@ -402,7 +402,7 @@ class ShardProcess:
             case "load-scripts":  # SCRIPT LOAD or FLUSH, shared across a sentinel group
                 return self._load_scripts(message["texts"], flush=message["flush"])
             case "abandon-index":
-                self.indexing.abandon(message)
+                return self.indexing.abandon(message)
             case "purge":
                 trim_memory()
             case "users":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -12,12 +13,14 @@ from tests.support import replicas
 from tests.support.migrations import run
 from tests.support.patience import until
 from tests.support.replicas import OK, call
+from tests.support.resp_client import parse
 from tests.support.search import CREATE, index_info, search
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 DOCUMENTS = 2000
 LARGE = "FT.CREATE large PREFIX 1 doc: SCHEMA words TAG"
+ALTER = "FT.ALTER docs SCHEMA ADD words TAG"
 STOPPED = b"-OOM The index is incomplete"
 
 
@@ -44,6 +47,16 @@ def query(server, index, text="*") -> bytes:
     return call(server, "FT.SEARCH", index, text, "TIMEOUT", 60_000)
 
 
+def shape(server) -> dict:
+    return json.loads(parse(call(server, "SHARDIS", "SHARDS")).value)
+
+
+def restart(server) -> None:
+    limit = "--maxmemory", replicas.info(server, "memory")["maxmemory"]
+    server.configuration = replace(server.configuration, extra=server.configuration.extra + limit)
+    replicas.restart(server)
+
+
 def test_a_build_stops_and_starts_over_with_more_memory(server):
     before = used(server)
     run(server, LARGE)
@@ -63,6 +76,19 @@ def test_a_build_stops_and_starts_over_with_more_memory(server):
     assert index_info(server, "large")["Index Errors"][-1] == b"OK"
 
 
+def test_many_small_builds_are_limited_together(server):
+    call(server, "CONFIG", "SET", "maxmemory", 0)
+    call(server, "SETRANGE", "ballast", 50_000_000, "x")  # so that each index is a tiny share
+    maximum, tenants = used(server) + 3_000_000, range(100, 200)
+    call(server, "CONFIG", "SET", "maxmemory", maximum)
+    creations = [f"FT.CREATE t{n} PREFIX 1 doc:{n} SCHEMA words TAG" for n in tenants]
+    with server.client(60) as client:
+        client.pipeline(map(str.split, ["MULTI", *creations, "EXEC"]))
+    stopped = [query(server, f"t{n}").startswith(STOPPED) for n in tenants]
+    assert any(stopped)
+    until(lambda: call(server, "SET", "a", 1) == OK)
+
+
 def test_a_query_that_finishes_the_build_itself_stops_it_too(server):
     block = ["MULTI", LARGE, "FT.SEARCH large * TIMEOUT 0", "EXEC"]
     with server.client(60) as client:
@@ -72,21 +98,52 @@ def test_a_query_that_finishes_the_build_itself_stops_it_too(server):
 
 
 def test_a_field_that_does_not_fit_leaves_the_others_usable(server):
-    run(server, "FT.ALTER docs SCHEMA ADD words TAG")
+    run(server, ALTER)
     assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
     assert search(server, "@n:[7 7]") == {b"doc:7"}
     assert call(server, "CONFIG", "SET", "maxmemory", 0) == OK
     assert search(server, "@words:{w7x7}") == {b"doc:7"}
 
 
+@pytest.mark.parametrize("preamble", [None, "yes", "no"])
+def test_the_other_fields_stay_usable_after_a_restart(server, preamble):
+    run(server, ALTER)
+    assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
+    if preamble:
+        until(lambda: index_info(server, "docs")["Index Errors"][-1] != b"OK")
+        run(server, f"CONFIG SET aof-use-rdb-preamble {preamble}")
+        assert call(server, "BGREWRITEAOF").startswith(b"+")
+        replicas.await_info(
+            server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0
+        )
+    restart(server)
+    assert len(search(server, "@n:[0 inf]")) == DOCUMENTS
+    assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
+    assert call(server, "CONFIG", "SET", "maxmemory", 0) == OK
+    assert search(server, "@words:{w7x7}") == {b"doc:7"}
+
+
+@pytest.mark.parametrize("change", [LARGE, ALTER], ids=["create", "alter"])
+def test_a_new_shard_does_not_build_what_was_stopped(server, change):
+    index, before = change.split()[1], used(server)
+    run(server, change)
+    assert query(server, index, "@words:{w7x7}").startswith(STOPPED)
+    shards = server.configuration.shards + 1
+    assert call(server, "CONFIG", "SET", "shards", shards) == OK
+    until(lambda: not shape(server)["changing"])
+    assert shape(server)["shards"] == shards
+    until(lambda: used(server) < before * 1.2)
+    assert len(search(server, "@n:[0 inf]")) == DOCUMENTS
+    assert call(server, "CONFIG", "SET", "maxmemory", 0) == OK
+    tags = "|".join(f"w{n}x7" for n in range(50))
+    assert len(search(server, f"@words:{{{tags}}}", index=index)) == 50
+
+
 def test_a_restart_and_a_replica_still_load(server, own_server):
     run(server, LARGE)
     assert query(server, "large").startswith(STOPPED)
-    limit = "--maxmemory", replicas.info(server, "memory")["maxmemory"]
-    server.configuration = replace(server.configuration, extra=server.configuration.extra + limit)
-    replicas.restart(server)
-    if server.configuration.shards == 1:  # see docs/known-issues.md
-        assert len(search(server)) == DOCUMENTS
+    restart(server)
+    assert len(search(server)) == DOCUMENTS
     assert query(server, "large").startswith(STOPPED)
     until(lambda: call(server, "SET", "a", 1) == OK)
     replica = own_server(shards=1, workers=1, extra=("--maxmemory", "4mb"))

@@ -13,6 +13,7 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from protocol.strategies import FanOut, Rounds
 from shards.commands.propagation import UNLINK_KEYS_MAX
+from shards.modules.definitions import PENDING
 from shards.modules.search.authorization import authorize, change_rounds, deletes_documents
 from shards.modules.search.index import info
 from shards.modules.search.index.access import find_index, refuse_at_shard_port
@@ -174,6 +175,10 @@ def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     # The internal form `SKIPPED name reason` only records that an index could not be loaded.
     if ctx.replaying and args[1] == SKIPPED:
         return note(ctx, args[2], args[3])
+    if ctx.replaying and args[1] == PENDING:
+        if ctx.search is not None:
+            ctx.search.note_pending(args[2], args[3])
+        return None
     creation, *additions = restore_commands(args)
     if exists(ctx, creation[1]):
         return None

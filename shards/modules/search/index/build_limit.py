@@ -15,7 +15,7 @@ REBUILD_EXCESS_SHARE: Final = 0.1
 """A rebuild may pass maxmemory by this share, because its index may have only just fitted."""
 TRIVIAL_SHARE: Final = 0.005
 TRIVIAL_BYTES_MAX: Final = 1 << 20
-"""A build below both sizes is never stopped, as that would free next to nothing."""
+"""Builds that together are below both sizes are never stopped, as that would free little."""
 READING_BYTES: Final = 2 << 20
 """The growth of a shard's indexes between two readings of the container's free memory."""
 
@@ -25,14 +25,16 @@ class BuildLimit:
         self._limit = ctx.runner.memory_limit
         self._read_at = 0  # the size of the indexes when the container last had room
 
-    def is_exceeded(self, size: int, *, is_rebuild: bool) -> bool:
-        """Whether to stop a build that has taken `size` bytes on this shard.
+    def is_trivial(self, size: int) -> bool:
+        share: float = self._limit.maximum * TRIVIAL_SHARE
+        return size < min(share or TRIVIAL_BYTES_MAX, TRIVIAL_BYTES_MAX)
+
+    def is_exceeded(self, *, is_rebuild: bool) -> bool:
+        """Whether memory is too short for a build to continue.
 
         Memory that the eviction policy can free counts as available.
         """
         limit, maximum = self._limit, self._limit.maximum
-        if size < min(maximum * TRIVIAL_SHARE or TRIVIAL_BYTES_MAX, TRIVIAL_BYTES_MAX):
-            return False
         needed = maximum * (-REBUILD_EXCESS_SHARE if is_rebuild else HEADROOM_SHARE)
         if maximum and limit.room() < needed and limit.room_after_eviction() < needed:
             return True

@@ -12,6 +12,7 @@ from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.errors import CommandError
 from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, field_bits, index_bits
 from shards.lane.effects import TO_AOF
+from shards.modules.definitions import PENDING
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.build_limit import BuildLimit
 from shards.modules.search.index.follower import Follower
@@ -33,6 +34,7 @@ from shards.modules.search.schema.synonyms import parse_update
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
+    from actors.ipc.messages import AbandonIndex
     from shards.lane.context import Context
     from shards.modules.search.schema.definition import Definition
 
@@ -62,10 +64,11 @@ class Catalog:
         self.has_all_keys: Callable[[], bool] = lambda: True
         """Returns False while the shard loads its keys at startup, before it builds the indexes."""
         self.follower = Follower(ctx, lambda: self.on_work())
-        self.on_abandoned: Callable[[list[bytes], int], object] = lambda command, maxmemory: None
-        """Must have all shards call `abandon` with these arguments."""
+        self.on_stops: Callable[[AbandonIndex], object] = lambda _: self.stops_shared()
+        """Must have all shards call `abandon` with the message, and then call `stops_shared`."""
         self._limit = BuildLimit(ctx)
         self._requested: set[Index] = set()  # being built for a command, and not rebuilt
+        self._stops = self._shared = 0  # builds stopped so far, and by the last `on_stops`
         self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
         self._bytes = 0
@@ -185,6 +188,24 @@ class Catalog:
             *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
         ]
 
+    def hints(self) -> list[list[bytes]]:
+        """Return what a snapshot adds to `commands`: the fields that a rebuild gives up first.
+
+        Unlike the definitions, these may differ between shards.
+        """
+        return [
+            [RESTORE, PENDING, name, field]
+            for name, index in self.indexes.items()
+            if index.stop is not None
+            for field in sorted(index.pending)
+        ]
+
+    def note_pending(self, name: bytes, field: bytes) -> None:
+        """Apply one of the `hints` to an index that has yet to be built."""
+        index = self.indexes.get(name)
+        if index is not None and field in index.fields and not index.live:
+            index.pending.add(field)
+
     def restore(self, commands: Iterable[list[bytes]]) -> None:
         """Replace all definitions with those in `commands`. An unchanged index keeps its contents.
 
@@ -206,6 +227,8 @@ class Catalog:
                     case [b"FT._RESTOREIFNX", b"SKIPPED", name, reason]:
                         self.note_skipped(name, reason)
                         log_skipped([b"FT.CREATE", name], CommandError(reason))
+                    case [b"FT._RESTOREIFNX", b"PENDING", name, field]:
+                        self.note_pending(name, field)
                     case [b"FT.ALIASADD", _, name] | [b"FT.SYNUPDATE", name, *_] if (
                         name in self.skipped and name not in self.indexes
                     ):
@@ -280,63 +303,110 @@ class Catalog:
             if (oversized := self._oversized_build()) is not None:
                 if self.follower.may_roll_back:
                     raise CommandError(INDEX_STOPPED)
-                self._stop_oversized(oversized)
+                if not self._stop_if_first(oversized) and self.follower.is_paused:
+                    raise CommandError(INDEX_NOT_READY)
             if (seconds := until - monotonic()) <= 0:
                 raise CommandError(INDEX_NOT_READY)
         if index.is_abandoned or (index.stop is not None and needs_pending):
             raise CommandError(INDEX_STOPPED)
 
     def _oversized_build(self) -> Index | None:
-        """Return the newest build that must stop. The older indexes are more likely in use."""
+        """Return the build to stop, if memory is short.
+
+        Tiny ones go last. Otherwise added fields go first, and then the newest index, because
+        the older ones are more likely in use.
+        """
         if self.follower.touched:
             self._count_memory(self.follower.touched)
         builds = self.follower.full_builds()
         self._requested.intersection_update(builds)
-        for index in reversed(self.indexes.values()) if builds else ():
-            if index in builds and self._limit.is_exceeded(
-                sum(index.fields[name].memory() for name in index.pending)
-                if builds[index]
-                else self._sizes[index],
-                is_rebuild=index not in self._requested,
-            ):
-                return index
-        return None
+        sizes = {
+            index: sum(index.fields[name].memory() for name in index.pending)
+            if is_backfill
+            else self._sizes[index]
+            for index, is_backfill in builds.items()
+        }
+        limit = self._limit
+        if limit.is_trivial(sum(sizes.values())) or not limit.is_exceeded(is_rebuild=False):
+            return None
+        candidates = builds if limit.is_exceeded(is_rebuild=True) else self._requested
+        return min(
+            (index for index in reversed(self.indexes.values()) if index in candidates),
+            key=lambda index: (limit.is_trivial(sizes[index]), not index.is_adding_fields),
+            default=None,
+        )
+
+    def _stop_if_first(self, index: Index) -> bool:
+        """Stop an oversized build and return True, unless another one has been stopped before.
+
+        Some shard may still hold that one's memory, so `stops_shared` decides instead.
+        """
+        if self.stopped():
+            self.share_stops()
+            return False
+        self._stop_oversized(index)
+        return True
 
     def _stop_oversized(self, index: Index) -> None:
-        self._stop(index, is_backfill=self.follower.full_builds()[index])
+        """Give up the fields that FT.ALTER has added, or else the whole index."""
+        self._stop(index, is_backfill=index.is_adding_fields)
         logging.getLogger("shardis").warning(
             "Stopped building the search index %a: not enough memory. Queries that need it fail "
             "until you raise maxmemory, or drop the index and create a smaller one",
             quoted(index.definition.name).decode(errors="replace"),
         )
-        if index.is_abandoned:
+        self.share_stops()
+
+    def share_stops(self) -> None:
+        """Have all shards free the builds that were stopped here. Scans pause until they have."""
+        builds = [
+            (create_command(index.definition), [] if index.is_abandoned else sorted(index.pending))
+            for index in self.indexes.values()
+            if index.stop is not None
+        ]
+        if builds and not self.follower.is_paused:
+            self.follower.is_paused, self._shared = True, self._stops
             maximum = self._ctx.runner.memory_limit.maximum
-            self.on_abandoned(create_command(index.definition), maximum)
+            self.on_stops({"op": "abandon-index", "builds": builds, "maxmemory": maximum})
+
+    def stops_shared(self) -> None:
+        """Continue the builds, or stop the next one if memory is still short."""
+        self.follower.is_paused = False
+        if self._shared != self._stops:
+            self.share_stops()
+        elif not self.follower.may_roll_back and (index := self._oversized_build()) is not None:
+            self._stop_oversized(index)
+        self.on_work()
 
     def _stop(self, index: Index, *, is_backfill: bool) -> None:
         limit = self._ctx.runner.memory_limit
         progress = min(self.follower.progress(index), UNFINISHED)
         self.follower.stop_build(index, Stop(progress, limit.maximum, is_backfill))
+        self._stops += 1
         self._changed([index])
         limit.publish()
 
-    def abandon(self, command: list[bytes], maxmemory: int) -> None:
-        """Free this shard's part of the index that `command` creates, as another has given up."""
-        index = self.indexes.get(command[1])
-        if (
-            index is not None
-            and not (index.is_abandoned or self.follower.may_roll_back)
-            and create_command(index.definition) == command
-            and self._ctx.runner.memory_limit.maximum == maxmemory
-        ):
-            self._stop(index, is_backfill=False)
+    def abandon(self, message: AbandonIndex) -> None:
+        """Free this shard's part of the builds that some shard has given up."""
+        maximum = self._ctx.runner.memory_limit.maximum
+        if self.follower.may_roll_back or maximum != message["maxmemory"]:
+            return
+        for command, fields in message["builds"]:
+            index = self.indexes.get(command[1])
+            if index is None or index.is_abandoned:
+                continue
+            is_known = index.stop is not None and fields and index.pending.issuperset(fields)
+            if not is_known and create_command(index.definition) == list(command):
+                index.pending.update(fields)
+                self._stop(index, is_backfill=bool(fields))
 
     def resume_builds(self) -> None:
-        """Start the stopped builds over if maxmemory has been raised or removed since."""
+        """Start the stopped builds over if maxmemory has been set, raised or removed since."""
         maximum = self._ctx.runner.memory_limit.maximum
         for index in self.indexes.values():
-            if index.stop is not None and 0 < index.stop.maxmemory < (maximum or float("inf")):
-                self.follower.rescan(index, is_backfill=index.stop.is_backfill)
+            stop = index.stop
+            if stop is not None and (maximum > stop.maxmemory or maximum == 0 < stop.maxmemory):
+                self.follower.rescan(index, is_backfill=stop.is_backfill)
                 self._note_request(index)
                 self._changed([index])
 
@@ -368,7 +438,7 @@ class Catalog:
         touched.clear()
         may_stop = not (self.follower.is_paused or self.follower.may_roll_back)
         if may_stop and (oversized := self._oversized_build()) is not None:
-            self._stop_oversized(oversized)
+            self._stop_if_first(oversized)
         return has_more or bool(disposal or self._working.difference(self.follower.building()))
 
     @property

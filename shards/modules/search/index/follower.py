@@ -50,7 +50,6 @@ SEPARATE_SCANS_MAX: Final = 4
 BURST_GAP_SECONDS: Final = 0.1
 SHARED_SCAN_DELAY_SECONDS_MAX: Final = 2.0
 STEPS_PER_CHECK: Final = 64
-STOP_PAUSE_SECONDS: Final = 0.3
 EXPIRY_BYTES: Final = 200
 AT_ONCE: Final = -1  # a due time that means immediately
 ALL_SLOTS: Final = b"\1" * SLOTS
@@ -95,7 +94,8 @@ class Follower:
         self._stale_prefixes = 0  # prefixes of dropped indexes that are still watched
         self._scans: list[Scan] = []
         self._turn = 0
-        self._paused_until = 0.0
+        self.is_paused = False
+        """Whether background scans wait for all shards to free the builds that were stopped."""
         self._burst_builds = 0
         self._burst_ends = 0.0
         self._shared: Scan | None = None  # delayed, so that more builds can join it
@@ -183,7 +183,7 @@ class Follower:
         if index.is_abandoned:
             self._clear(index)  # a rollback may have left documents that were not updated since
             is_backfill = False
-        index.stop = None
+        index.stop, index.is_abandoned = None, False
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
             # Keep scans of migrated slots: the new scan would miss keys that the migration deleted.
             if scan.is_full:
@@ -202,7 +202,6 @@ class Follower:
         else:
             self._clear(index)
         index.stop, index.is_abandoned = stop, not stop.is_backfill
-        self._paused_until = monotonic() + STOP_PAUSE_SECONDS
 
     def full_builds(self) -> dict[Index, bool]:
         """Return the indexes whose keys are all being scanned, and whether that is a backfill."""
@@ -212,11 +211,6 @@ class Follower:
     @property
     def may_roll_back(self) -> bool:
         return self._checkpoint is not None
-
-    @property
-    def is_paused(self) -> bool:
-        """Whether background scans wait for all shards to free a build that was stopped."""
-        return monotonic() < self._paused_until
 
     def _scan_all(self, indexes: list[Index], is_backfill: bool = False) -> None:
         self._prepared.difference_update(indexes)  # a scan skips the slots that are not served
@@ -591,7 +585,8 @@ class Follower:
             self._clear(index)
         self._forget_expiries()
         self.touched |= self._indexes
-        self._scan_all(list(self._indexes))
+        if indexes := [index for index in self._indexes if not index.is_abandoned]:
+            self._scan_all(indexes)
         self._prepared = unaffected
         self.builds_version += 1
         self._on_work()
@@ -624,7 +619,7 @@ class Follower:
             elif not scan.advance():
                 for index in list(scan.indexes):
                     self._leave(scan, index)
-                    if scan.is_full and index.pending:
+                    if scan.is_full and index.is_adding_fields:
                         index.complete_fields()
                         self._sweep_later(index, AT_ONCE)
                 return True

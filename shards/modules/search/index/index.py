@@ -62,6 +62,12 @@ class Index:
         self.was_used = True
         """Set by every command and indexed write, and cleared by `IdleTimes`."""
         self.synonyms = Synonyms()
+        self.pending: set[bytes] = set()
+        """Attributes that FT.ALTER has added, and that are not indexed for all documents yet."""
+        self.stop: Stop | None = None
+        """While this is set, the pending attributes are empty and ignore writes."""
+        self.is_abandoned = False
+        """Whether its whole build was stopped, so that it is empty and ignores writes."""
         self.clear()
 
     def clear(self) -> None:
@@ -76,12 +82,7 @@ class Index:
         self.foreign = BitMap()
         """The IDs of documents in slots that the shard does not serve. They are hidden too."""
         self._slots = array("H")  # hash slots by document ID
-        self.pending: set[bytes] = set()
-        """Attributes that FT.ALTER has added, and that are not indexed for all documents yet."""
         self._doomed = BitMap()  # documents whose value for a pending attribute is invalid
-        self.stop: Stop | None = None
-        self.is_abandoned = False
-        """Whether its whole build was stopped, so that it is empty and ignores writes."""
         self.is_partial = False
         """Whether SKIPINITIALSCAN has left out keys or values that a scan would add."""
         self.live = BitMap()
@@ -145,6 +146,8 @@ class Index:
         changes = []
         is_doomed = False
         for declared, field, present, fingerprints in self._columns:
+            if self.stop is not None and declared.name in self.pending:
+                continue
             values = document.get(declared.identifier)
             has_language = language and declared.type == "TEXT"
             inputs: list[Any] = [values, language] if has_language else [values]
@@ -231,6 +234,10 @@ class Index:
         for name in {None, attribute}:
             self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
 
+    @property
+    def is_adding_fields(self) -> bool:
+        return bool(self.pending) and self.stop is None
+
     def unready(self) -> set[bytes]:
         """Return the names of the fields that FT.ALTER has added and is still indexing.
 
@@ -258,6 +265,7 @@ class Index:
                 present.clear()
                 empty = self.fields[declared.name] = create_field_index(declared, self.definition)
                 self._columns[at] = declared, empty, present, array("q", [ABSENT]) * len(self.keys)
+        self._doomed.clear()
         self.match_cache = MatchCache()
         return contents
 
