@@ -49,6 +49,8 @@ QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE", "FT.PROFILE", "FT.HYBRID")
 """The search commands that read documents from the index named by their first argument."""
 NO_CURSOR: Final = b"ERR Cursor not found"
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
+PENDING: Final = b"PENDING"
+"""The subcommand of FT._RESTOREIFNX that names an added field whose build ran out of memory."""
 INDEX_STOPPED: Final = (
     b"OOM The index is incomplete, because its build ran out of memory. Raise maxmemory, or drop "
     b"the index and create a smaller one"

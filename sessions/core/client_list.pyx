@@ -18,7 +18,9 @@ from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns
 from protocol.numbers cimport format_int64
 from sessions.buffers.input cimport input_free, input_size
 from sessions.buffers.output cimport Block, output_bytes, output_empty
-from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_free, ring_is_empty, ring_unsent
+from sessions.buffers.ring cimport (
+    Pending, ring_at, ring_count, ring_free, ring_is_empty, ring_unsent,
+)
 from sessions.core.rules cimport CLASS_PUBSUB, CLASS_REPLICA, ClientRules
 from sessions.core.state cimport (
     ATTENTION_MULTI, ATTENTION_SUBSCRIBED, STATE_CLOSED, STATE_CLOSING, STATE_PAUSED,

@@ -5,16 +5,13 @@ Only the commands that create an index are saved, not its contents.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from persistence.rdb.definitions import libraries_in, pack_search, search_commands
 from protocol.errors import CommandError
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
-
-PENDING: Final = b"PENDING"
-"""The subcommand of FT._RESTOREIFNX that names an added field whose build ran out of memory."""
 
 
 def current_definitions(ctx: Context, *, with_hints: bool = False) -> list[bytes]:

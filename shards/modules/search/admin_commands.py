@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import CommandError
+from protocol.modules import PENDING
 from protocol.reply import Reply
 from protocol.strategies import FanOut, Rounds
 from shards.commands.propagation import UNLINK_KEYS_MAX
-from shards.modules.definitions import PENDING
 from shards.modules.search.authorization import authorize, change_rounds, deletes_documents
 from shards.modules.search.index import info
 from shards.modules.search.index.access import find_index, refuse_at_shard_port

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.errors import CommandError
-from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, field_bits, index_bits
+from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, PENDING, field_bits, index_bits
 from shards.lane.effects import TO_AOF
-from shards.modules.definitions import PENDING
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.build_limit import BuildLimit
 from shards.modules.search.index.follower import Follower
