@@ -10,6 +10,7 @@ from libc.stdint cimport int32_t, uint32_t, uint8_t
 
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
+from protocol.table cimport KEYS_NONE, CommandSpec
 from protocol.unlimited cimport RUN_UNLIMITED
 from sessions.acl.permissions cimport Permissions
 from sessions.buffers.input cimport input_free, input_size
@@ -29,6 +30,14 @@ cdef bint awaits_runs(ClientState client, uint32_t count) noexcept:
         if pending.shard >= 0 and not pending.done:
             return True
     return False
+
+
+cdef bint may_be_batched(ClientState client) noexcept:
+    """Whether a batch may have taken commands from its input, which it can put back unexecuted."""
+    if not client.state & STATE_BARRIER or client.waits_for_barrier or client.last_command < 0:
+        return False
+    cdef const CommandSpec *spec = &client.rules.table.specs[client.last_command]
+    return spec.key_mode != KEYS_NONE and not spec.flags & FLAG_BLOCKING
 
 
 cdef class Subscribed:
@@ -202,7 +211,7 @@ cdef class ClientState:
         # A shard may return a script, or a block with one, without having run it.
         if self.state & STATE_BLOCKED or (self.attention & ATTENTION_SCRIPT and count):
             return True
-        if awaits_runs(self, count):      # a shard may have deferred or parked them
+        if awaits_runs(self, count) or may_be_batched(self):
             return True
         return bool(self.state & STATE_WAITS and not self.state & STATE_CLOSING
                     and (input_size(&self.input) or self.attention & ATTENTION_MULTI))

@@ -99,6 +99,15 @@ def test_a_slow_pipeline_runs_to_its_end_after_its_client_has_closed(server, kin
     replicas.await_info(server, "clients", blocked_clients=0)
 
 
+def test_batched_scripts_all_run_after_their_client_has_closed(server):
+    with server.client(60) as client:
+        for total in range(2, 22, 2):
+            with server.client() as loader:
+                scripts = (encode("EVAL", SLOW_INCR, 1, key) for key in "abcabc")
+                loader.send(b"".join(scripts), receive=False)
+            until(lambda total=total: int(ask(client, "GET", "c") or 0) == total)
+
+
 @pytest.mark.parametrize("size", [100_000, 1_000_000])
 @pytest.mark.parametrize("clients", [1, 4])
 def test_unread_replies_are_weighed_as_they_arrive(server, size, clients):
