@@ -178,6 +178,7 @@ def test_the_last_server_serves_after_accept_loss_and_the_others_rejoin_it(fleet
     for one in lost:
         one.start(wait=False)
     group.check("GET n", "2")
+    assert group.sentinel.ask("SENTINEL SET main quorum 1") == "OK"  # the others are back too
     assert last.ask(output.partition("run: ")[2].splitlines()[0]) == "OK"
     assert (await_active(group)[0] if lines else group.primary()) is last
 
