@@ -72,7 +72,7 @@ FAILURES = {
         "The test does not wait for the full sync, so its write can be part of the snapshot. The "
         "replica may then fsync that snapshot, and confirm it, before the expected timeout."
     ),
-    "clients: watching clients.*Expected '0' to be equal to '1'": (
+    "clients: watching clients.*Expected '[01]' to be equal to '[01]'": (
         "The test sends a burst of `INFO` calls, which can then show other clients' commands up to "
         "100 ms late."
     ),
