@@ -89,7 +89,7 @@ FAILURES = {
         "The test expects `PING` on one connection to finish after `GET` on others. A worker "
         "answers `PING` without waiting for the shard."
     ),
-    "due to percentage of maxmemory.*tot_mem >=": (
+    "due to percentage of maxmemory.*(tot_mem >=|client_exists)": (
         "The test reads `CLIENT LIST` without waiting for another connection's input to arrive."
     ),
     "does not affect WATCH|when blocking against empty list|UNSUBSCRIBE without arguments": (
