@@ -210,3 +210,11 @@ def test_keyspace_events_cost_mset_a_batch_only_while_somebody_subscribes():
     client.send(*calls)
     rest(world)
     assert stats(world)["batched"] == 2
+
+
+def test_transactions_follow_a_deferrable_run_to_its_shard_without_waiting():
+    world = calm_world(1, CALM)
+    client, block = Connection(world, 1), [("MULTI",), ("INCR", A), ("EXEC",)]
+    client.send(*[("INCR", A)] * 40)
+    assert leave_at_once(world, client, *block * 5, ("PING",), ("GET", A), ("GET", B)) == 6
+    assert replies(client.replies)[-2] == bulk(b"45")

@@ -302,5 +302,9 @@ cdef bint must_wait(WorkerState worker, Session session, int32_t shard) noexcept
     if ring_is_empty(&session.ring):
         session.sent_bulk = False
         return False
-    return (unlikely(worker.strict_order or session.sent_bulk)
-            and ring_last(&session.ring).shard != shard)
+    if likely(not (worker.strict_order or session.sent_bulk)):
+        return False
+    cdef const Pending *last = ring_last(&session.ring)
+    if last.shard < 0 and last.done and ring_count(&session.ring) > 1:
+        last = ring_at(&session.ring, session.ring.tail - 2)    # before replies such as QUEUED
+    return last.shard != shard
