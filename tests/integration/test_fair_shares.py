@@ -12,6 +12,7 @@ import pytest
 from tests.support import replicas
 from tests.support.datasets import ask
 from tests.support.patience import attempts, until
+from tests.support.processes import stopped
 from tests.support.replicas import OK
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration
@@ -54,6 +55,22 @@ def assert_interleaved(server, commands, keys):
         # A run proves nothing if this process was not scheduled while it lasted.
         runs = (observed_totals(loader, bystander, commands, keys) for _ in range(5))
         assert any(totals - {0, COUNT} for totals in runs)
+
+
+def test_a_pipeline_that_arrives_in_many_messages_shares_one_slice(server_pool):
+    server = server_pool.get(Configuration(shards=1, workers=1))
+    request = encode("EVAL", SLOW_INCR.replace("0.004", "0.002"), 1, "n", "x" * 10_000)
+    with server.client(60) as loader, server.client(60) as bystander:
+        bystander.call("SET", "n", 0)
+        with stopped(replicas.pid_of(server, "shard0")):
+            for _ in range(20):
+                loader.send(request * 2)
+                bystander.call("CLIENT", "ID")  # the worker answers this in a later pass
+            # The worker would hold back a small request until the shard answers.
+            bystander.send(encode("INCRBY", "n", 0) + encode("GET", "x" * 10_000))
+            replicas.call(server, "CLIENT", "ID")
+        assert int(bystander.read_reply()[1:]) < 40
+        assert loader.read_replies(40)[-1] == b":40\r\n"
 
 
 def slow_pipeline(server, kind, keys):

@@ -60,6 +60,7 @@ cdef enum:
     MESSAGES_MAX = 64                   # answered by one reply
     SERVICE_MESSAGES_MAX = 256          # taken in one go: then control messages and the cron have theirs
     SERVICE_MS_MAX = 20                 # the same limit in time, for slow commands
+    CONTINUED_BYTES_MIN = 16 << 10      # such a message may be one of many from a long pipeline
 
 
 cdef struct Step:
@@ -105,6 +106,17 @@ cdef Ticket request(Executor executor, dict keys, uint8_t mode, owner):
     cdef Ticket ticket = executor.locks.ticket(keys, mode, owner)
     executor.locks.request(ticket)
     return ticket
+
+
+cdef int64_t main_client(Source source) noexcept:
+    """The client whose run covers the middle of a large message, with its link; or else -1."""
+    cdef const char *data = source.message.data
+    cdef size_t at = sizeof(RequestHeader), size = source.message.size
+    if likely(size < CONTINUED_BYTES_MIN) or (<const RequestHeader *>data).kind != MESSAGE_RUNS:
+        return -1
+    while at + run_size(<const RunHeader *>(data + at)) < size // 2:
+        at += run_size(<const RunHeader *>(data + at))
+    return <int64_t>source.number << 32 | (<const RunHeader *>(data + at)).client
 
 
 cdef void skip_admitted(Executor executor) noexcept:
@@ -474,6 +486,8 @@ cdef class Executor:
         cdef Source source
         cdef int64_t began_ms = 0, now_ms = 0
         cdef bint yields = False
+        cdef int64_t client, started_ms
+        cdef dict spent_ms = None       # by client, so that a pipeline's messages share one slice
         while True:
             source = None if yields else self.inbox.next()
             if taken and (source is None or source.number != link or taken == MESSAGES_MAX
@@ -499,7 +513,11 @@ cdef class Executor:
                 began_ms = began_ms or now_ms
             else:
                 self.runner.move_to(self.locks.position, False)
-            self.parked.started_ms = now_ms
+            client, started_ms = main_client(source), now_ms
+            if unlikely(client >= 0):
+                spent_ms = spent_ms or {}
+                started_ms -= <int64_t>spent_ms.get(client, 0)
+            self.parked.started_ms = started_ms
             try:
                 if unlikely(has_offers(delegates_of(self))):
                     receive(self)
@@ -511,6 +529,8 @@ cdef class Executor:
             taken += 1
             total += 1
             now_ms = self.runner.system_ms()
+            if unlikely(client >= 0):
+                spent_ms[client] = now_ms - started_ms
             yields = total == SERVICE_MESSAGES_MAX or now_ms - began_ms > ms_max
 
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1:
