@@ -31,6 +31,7 @@ cdef enum:
     LINE_BYTES = 512                # enough for most lines of CLIENT LIST
     WATCHED_BYTES = 128             # approximate size of a watched key or a subscription
     UNTOUCHED_BYTES_MIN = 16384     # of a buffer's end: less may be no pages of its own
+    GROWTH_BYTES_MIN = 16 << 10     # between two weighings, for a client to count as growing
 
 logger = logging.getLogger("shardis")
 
@@ -271,7 +272,7 @@ cdef class ClientListEntry(ClientState):
             self.evict()
         elif not rules.evicts:
             rules.evicts = True        # not now: others may be in the middle of something
-            rules.host.loop.call_soon(rules.evict_clients)
+            rules.host.loop.call_soon(rules.evict_clients, change >= GROWTH_BYTES_MIN)
         return 0
 
     def evict(self):

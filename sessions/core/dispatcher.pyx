@@ -75,18 +75,19 @@ cdef bint awaits_write(DispatcherBase dispatcher, Session session) noexcept:
     return last == dispatcher.exec_id or dispatcher.table.specs[last].flags & FLAGS_MAY_WRITE != 0
 
 
-cdef bint must_evict(DispatcherBase dispatcher, int64_t size) noexcept:
+cdef bint must_evict(DispatcherBase dispatcher, int64_t size, bint is_growing) noexcept:
     """Whether maxmemory-clients requires evicting this process's largest client, of this size.
 
-    A process with a larger one may be idle until its next cron. It is only waited for while the
-    excess is small, or this process has no real share in it.
+    A process with a larger one may be idle until its next cron. It is waited for, unless this
+    process's clients are still growing and have a real share in a large excess.
     """
     cdef int64_t limit = <int64_t>dispatcher.client_limit
     cdef int64_t excess = page_sum(dispatcher.page, PROCESS_CLIENT_BYTES) - limit
     if excess <= 0:
         return False
     return size >= page_largest_client(dispatcher.page) or (
-        size >= LARGE_CLIENT_BYTES and min(excess, dispatcher.client_bytes) > limit // CLIENT_SLACK)
+        is_growing and size >= LARGE_CLIENT_BYTES
+        and min(excess, dispatcher.client_bytes) > limit // CLIENT_SLACK)
 
 
 cdef class Dispatcher(DispatcherBase):
@@ -489,7 +490,7 @@ cdef class Dispatcher(DispatcherBase):
         self.client_limit = limit
         self.evict_clients()
 
-    def evict_clients(self):
+    def evict_clients(self, bint is_growing=False):
         """Weigh all clients; while those of all processes take too much, the largest goes.
 
         Each process lets its own go, when none of another is larger. O(clients log clients)
@@ -512,7 +513,7 @@ cdef class Dispatcher(DispatcherBase):
         if page_sum(self.page, PROCESS_CLIENT_BYTES) <= <int64_t>self.client_limit:
             return
         clients = sorted([(session.weighed, session.id, session) for session in clients])
-        while clients and must_evict(self, size):
+        while clients and must_evict(self, size, is_growing):
             session = clients.pop()[2]
             session.evict()         # it takes what it had off the total
             size = clients[len(clients) - 1][0] if clients else 0
