@@ -15,12 +15,13 @@ from tests.support.servers import ROOT
 
 UNSHARE = "unshare", "--pid", "--fork", "--kill-child"
 PROGRAM = """
-import sys
+import sys, time
 from shardis import entry
 
 def import_slowly():
     print("importing", flush=True)
-    sys.stdin.read()
+    while True:  # Python misses a signal that arrives just before a blocking call, until it ends
+        time.sleep(0.05)
 
 {before}
 entry.find_modules = import_slowly
