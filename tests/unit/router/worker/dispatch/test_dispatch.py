@@ -415,9 +415,9 @@ def test_a_large_command_in_pieces_keeps_what_stands_around_it(rig: Rig) -> None
     for start in range(0, len(whole), 9_000):
         client.session.push(whole[start : start + 9_000])
     rig.tick()
-    for _ in range(2):
+    first, second = rig.shards[0].runs()
+    for run in first, second:
         assert rig.shards[1].runs() == []
-        (run,) = rig.shards[0].runs()
         assert (run.flags, rig.shards[0].bulk.fetch()) == (RUN_BULK, large)
         rig.shards[0].answer(reply_to(run, b"+OK\r\n"))
         rig.tick()
