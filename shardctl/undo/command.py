@@ -276,7 +276,8 @@ def _restore(
                     if not _is_defined(client, command, error):
                         result.reject(label, error)
                         continue
-                defined.append(line(command))
+                if command[:3] != ["FUNCTION", "LOAD", "REPLACE"]:  # --overwrite always does that
+                    defined.append(line(command))
             operation.run(client, result, defined)
     except (OSError, ServerError, KeyboardInterrupt):
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
