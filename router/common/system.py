@@ -179,7 +179,7 @@ def memory(machine: Machine, settings: Settings) -> str | None:
         )
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (
-            "maxmemory is not set, and the kernel will kill a process if the cgroup limit of "
+            "maxmemory is not set, and the kernel will kill a process if the memory limit of "
             f"{available >> 20} MB is exceeded. {advice}"
         )
     return ""
