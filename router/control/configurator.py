@@ -87,6 +87,8 @@ class Configurator:
         self.config.prepare(pairs, local)  # reject bad input without waiting for the group
         passwords = [shared["requirepass"]] if "requirepass" in shared else []
         async with self.users.group_change(caller, shared, passwords):
+            if passwords:
+                self.users.sharing.require_shared_user(DEFAULT_USER)
             await self.change(pairs, local, in_exec)
 
     async def change(

@@ -278,3 +278,16 @@ def test_the_password_is_rotated_without_an_outage(fleet):
     for one in b, c:
         assert not any(logs_in(one, password) for password in ("old-secret", "mid-secret"))
     assert not [one for one in fleet.processes if "-secret" in one.log(10_000)]
+
+
+def test_requirepass_does_not_spread_the_rights_in_one_members_file(fleet):
+    restricted = *ON, "user default on nopass ~* &* +@all -flushall"
+    group = Group(fleet, lines=[restricted, restricted, ON])
+    settle(group)
+    *others, odd = group.servers
+    group.until(lambda: str(info(odd)).count("differs in") == len(others))
+    with odd.client() as client:
+        reply = client.call("CONFIG", "SET", "hz", "30", "requirepass", "new")
+    assert reply.startswith(b"-ERR This user differs on all the other members")
+    assert odd.ask("CONFIG GET hz")[1] == "10"
+    assert all("-flushall" in str(one.ask("ACL LIST")) for one in others)
