@@ -16,6 +16,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final, TextIO
 
+from actors.system.descriptors import allow_clients
 from protocol.settings.words import quote_word, split_words
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common.log import LineFormatter
@@ -36,6 +37,8 @@ Usage: {PROGRAM} [/path/to/shardis.conf] [options] [-]
 
 Config files use redis.conf syntax. Any directive can be an option, which overrides the file:
 write --name value, or --name=value.
+Experimental (see docs/known-issues.md): maxmemory-clients on several shards, and in a failover
+group, editing files to reverse what a command has set.
 
 Examples:
        {PROGRAM}
@@ -108,6 +111,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
         raise Finished(1, f"{fatal_message(conflict, in_options=not text)}\n", error=True)
     resolve_sizing(config)
     if checks_only:
+        allow_clients(config["maxclients"], config.values)  # raise the limit as a start would
         good, text = report(config.values)
         raise Finished(0 if good else 1, text)
     return config

@@ -6,7 +6,6 @@ can also run the checks with `shardis-server --check-system` or `shardctl doctor
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,7 +38,6 @@ class Machine:
 
     root: Path = Path("/")
     process: str = "self"
-    is_privileged: bool = os.geteuid() == 0
 
     def read(self, path: str) -> str:
         """Return a file's text, or "" if it cannot be read."""
@@ -117,7 +115,7 @@ def open_files(machine: Machine, settings: Settings) -> str | None:
     else:
         return None
     needed = needed_descriptors(settings["maxclients"], settings)
-    if machine.is_privileged or allowed == "unlimited" or int(allowed) >= needed:
+    if allowed == "unlimited" or int(allowed) >= needed:
         return ""
     return (
         f"The open file limit of {allowed} is too low for maxclients ({settings['maxclients']}). "

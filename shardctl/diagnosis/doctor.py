@@ -578,6 +578,7 @@ def machine(facts: Facts) -> Iterator[Finding]:
     settings: dict[str, Any] = {
         **facts.settings,
         "memory-limit": facts.count("total_system_memory"),
+        "primary-port": int(facts.settings.get("primary-port", 0)),
     }
     for name in ("maxclients", "maxmemory", "tcp-backlog", "shards", "io-workers", "port"):
         settings[name] = int(facts.settings[name])
@@ -585,7 +586,7 @@ def machine(facts: Facts) -> Iterator[Finding]:
         directive = BY_NAME[name]
         words = facts.settings[name].split() if directive.kind.several else [facts.settings[name]]
         settings[name] = directive.kind.parse(words, None)
-    for _, text in warnings(settings, Machine(process=process, is_privileged=False)):
+    for _, text in warnings(settings, Machine(process=process)):
         what, _, remedy = text.partition(". ")
         yield risk(f"{what}.", remedy)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import signal
 import socket
 import stat
@@ -19,6 +20,7 @@ from tests.support import processes
 from tests.support.patience import until
 from tests.support.resp_client import RespClient
 from tests.support.servers import ROOT, Oracle, Shardis, free_port
+from tests.support.shardctl import as_json
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 PONG = b"+PONG\r\n"
@@ -161,6 +163,23 @@ def test_more_clients_than_files_are_cut_down_at_start() -> None:
     log = done.stdout + done.stderr
     assert "You requested maxclients of 10000 requiring at least" in log
     assert "maxclients has been reduced to 396 to compensate for low ulimit" in log
+
+
+def test_checking_the_system_predicts_whether_clients_are_cut_down():
+    def output(*options):
+        limited = "sh", "-c", 'ulimit -n 500; exec "$@"', "sh"
+        command = [*limited, sys.executable, "-m", "router.main", *options, "--port", "0"]
+        return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=30).stdout
+
+    expected = "WARNING" if "maxclients has been reduced" in output() else "OK"
+    assert f"[open-files]...{expected}" in output("--check-system")
+
+
+def test_doctor_asks_for_one_descriptor_per_client(own_server):
+    server = own_server(extra=("--maxclients", "500"))
+    for limit, is_too_low in (700, False), (500, True):
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (limit, limit))
+        assert ("open file limit" in str(as_json(server, "doctor")["findings"])) == is_too_low
 
 
 def test_several_addresses_and_missing_optional_ones(own_server: Callable[..., Shardis]) -> None:

@@ -49,7 +49,7 @@ def machine(root: Path, **files: str) -> Machine:
     for path, text in {**GOOD, **files}.items():
         (root / path).parent.mkdir(parents=True, exist_ok=True)
         (root / path).write_text(text)
-    return Machine(root, is_privileged=False)
+    return Machine(root)
 
 
 def test_a_machine_that_is_well_set_up_is_good(tmp_path: Path, config: Config) -> None:
