@@ -15,7 +15,7 @@ IN_GROUP: Final = """\
 Warning: {directory} belongs to a server in a group. If another server still has the group's data, \
 that data wins.
 To start the group from this data, stop all its servers, and repeat this command on each of the \
-others or empty its data directory.
+others.
 To write to a running group, use 'shardctl undo' or 'shardctl migrate --mode scan' instead."""
 
 
