@@ -16,7 +16,8 @@ TEXT: Final = r'(?:[^"\\]++|\\x[0-9a-fA-F]{2}|\\[\\"nrtab])*+'
 ARGUMENT: Final = re.compile(f'"({TEXT})"')
 LINE: Final = re.compile(
     r'[\s+\ufeff]*+(?P<time>\d{1,12}\.\d{1,9})\s++\[\S++\s++(?P<client>[^"]{1,300}?)\]\s++'
-    rf'(?P<arguments>"(?P<name>[!#-\[\]-~]{{1,128}})"(?:\s++"{TEXT}")*+)\s*+',
+    # Before Python 3.11.5, a possessive repeat would keep part of an incomplete argument.
+    rf'(?P<arguments>"(?P<name>[!#-\[\]-~]{{1,128}})"(?>(?:\s++"{TEXT}")*))\s*+',
     re.ASCII,
 )
 """Matches a MONITOR line. The client may be "lua", a socket path, or a bracketed IPv6 address."""

@@ -33,6 +33,8 @@ EXTENSIONS = [*modules(".pyx"), Path(*SHARED_UTILITY.split("."))]
 TRY = ROOT / "scripts" / "try_installed.py"
 LIBRARY_TESTS = (
     "tests/integration/test_smoke.py",
+    "tests/unit/shardctl/assess/test_assess.py",
+    "tests/unit/shards/test_search_limits.py",
     *(f"tests/property/test_{name}.py" for name in ("json_fuzz", "search_queries", "vectors")),
 )
 APPLICATION_TEST = """
