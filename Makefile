@@ -45,7 +45,7 @@ INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 define HELP
 build             Compile the extensions, after installing what they need into .venv
 serve             Build, then run a server and its dashboard; options go into ARGS
-test              Run the main tests, in five to ten minutes, or those in TESTS
+test              Run the main tests, in about five minutes, or those in TESTS
 test-long         Run the longer sweeps and simulations, which CI also runs on every change
 quick             Run the unit tests and short simulations, without a reference server
 test-safety       Run the tests against data loss: crashes, full disks, backups and failovers

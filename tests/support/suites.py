@@ -95,35 +95,55 @@ SAFETY = [
 LONG = [
     *files(
         "differential",
-        """admin_blocks config migrate monitor newer_commands newer_data pipelined_calls
-        random_scripts shard_calls tracking vector_set_commands waiting""",
+        """acl_in_exec admin_blocks cluster_multi config debugger effects handlers migrate monitor
+        newer_commands newer_config newer_data open_slots pipelined_calls random_libraries
+        random_scripts shard_calls stream_claims tracking vector_set_commands versions waiting
+        without_replicas""",
     ),
     *files(
         "integration",
-        """address_space aof_loading appendonly blocked_acl broken_links cluster crashes
-        directory_ownership dump every_write manual message_order moving_in new_commands one_clock
-        output_limits polling pubsub regrouping released script_limit script_processes shared_state
-        startup_traps timeseries tools_follow_the_server transactions undated_writes
-        virtual_cores""",
+        """acl_paths address_space aof_loading appendonly blocked_acl broken_links cluster crashes
+        debug directory_ownership dump every_write full_disk late_subscriptions manual message_order
+        migrate module_libraries moving_in new_commands one_clock output_limits polling pubsub
+        redis_json_aof regrouping released script_limit script_processes search_queries
+        shardis_command shared_state slowlog_blame startup_traps timeseries tls
+        tools_follow_the_server transactions undated_writes virtual_cores""",
     ),
     "integration/test_clients.py::test_redis_benchmark_*",
-    *files("integration/replication", "events"),
-    *files("integration/search", "indexes tenants waits"),
+    "integration/test_json.py::test_writes_reach_*",
+    "integration/test_scripts.py::test_a_script_that_*",
+    *files("integration/replication", "events fence reloading"),
+    *files("integration/search", "indexes settings tenants waits"),
     *files("meta", "launcher"),
     *files(
         "property",
-        "eviction_across_shards index_following moving_values snapshots stream_splitter vectors",
+        """aggregate aof_history defrag eviction_across_shards field_ttls index_following
+        index_rollback json_fuzz key_listing moving_values protocol_resp snapshots stream_splitter
+        tracking vectors""",
     ),
-    *files("sentinel", "fenced_failover"),
+    "property/test_set.py::test_*",
+    *files("bus", "simulation"),
+    *files("sentinel", "election_rules fenced_failover role_schedules simulation"),
     *files(
         "sim",
-        """complexity delegation fan_out held_keys isolation moving one_clock order regrouping
-        replica replica_operands roles scripts shared_state simulation stream transactions waiting
-        wakeup_order bundles""",
+        """batch_traffic batching bundles complexity delegation exec fan_out held_keys hot_scripts
+        isolation late_renewals moving one_clock order pubsub reduction regrouping replica
+        replica_operands roles scripts shared_state simulation stream tracking transactions waiting
+        wakeup_order wakeups""",
     ),
+    "serializability/test_serializability.py::test_keys_in_slices_*",
     "serializability/test_serializability.py::test_nor_when_the_aof_*",
-    "unit/persistence/files/test_merged_copy.py::test_a_killed_save_*",
+    "unit/actors/ipc/test_control.py::test_frames_survive_*",
+    *files("unit/lua", "attacks"),
+    "unit/persistence/files/test_merged_copy.py::test_a_killed_*",
     "unit/persistence/rdb/test_newest_formats.py::test_all_readers_agree_*",
+    "unit/persistence/test_directory.py::test_every_mix_*",
+    "unit/router/config/test_config.py::test_a_wrong_value_of_our_own_*",
+    *files("unit/router/control", "shared_history shared_state"),
+    *files("unit/scripts", "optimization"),
+    *files("unit/shardctl/archive", "maintenance"),
+    *files("unit/shardctl/storage", "replacing_data"),
+    "unit/shards/test_search_libraries.py::test_filters_nest_*",
 ]
 # Samples of long and extended files, which run in `make test` so that it reaches their areas.
 SAMPLES = [
@@ -138,7 +158,7 @@ SAMPLES = [
     "integration/test_manual.py::test_the_readmes_*",
     "integration/test_message_order.py::test_every_pair_*[[]*-PUBLISH SPUBLISH]",
     "integration/test_released.py::test_*_exist*",
-    "integration/test_released.py::test_released_data_loads[[]a2d881f3*",
+    "integration/test_released.py::test_released_data_loads[[]a2d881f3*-3-moved*",
     "integration/test_tools_follow_the_server.py::test_a_directory_that_was_resized_*[[](1, 2, 3)]",
 ]
 PATTERNS = {"extended": EXTENDED, "safety": SAFETY, "long": LONG}
