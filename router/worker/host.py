@@ -111,7 +111,7 @@ class Host(Barriers):
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
         self.script_homes = self.scripts.homes
-        self.pipeline_waits = 0  # commands that awaited a script, BLPOP or message on another shard
+        self.pipeline_waits = 0  # commands that awaited earlier ones on another shard
         self.confinement = Confinement(table, self.scripts.find)
         self.declarations = Declarations(self, self.scripts)
         self.sampler = Sampler(table, self.report_sample, loop.time)

@@ -103,7 +103,8 @@ def check_that_learned_rules_are_private(server):
         assert b"groups:bull:=2\r\nshardis_key_groups_hidden:1\r\n" in replies[0]
 
 
-def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypatch):
+@pytest.mark.parametrize("warm_up", [0, 30], ids=["new-script", "shard-is-learned"])
+def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypatch, warm_up):
     monkeypatch.setenv("SHARDIS_KNOBS", EAGER)
     server = own_server(shards=0, workers=1)
     with server.client(60) as client:
@@ -115,6 +116,8 @@ def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypat
         found = run_until(server, publish, lambda found: "would depend" in found["reason"])
         assert (found["shards"], found["splits"]) == (1, 0)
         reshape(server, 3)
+        for _ in range(warm_up):
+            publish()
         client.call("CONFIG", "SET", "shards", "auto")
         found = run_until(server, publish, lambda found: found["shards"] == 1)
         assert "depend on several shards" in found["reason"]
@@ -125,8 +128,9 @@ def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypat
     [
         ([(name, f"q:{n}", 1) for n in range(100) for name in ("LPUSH", "BLPOP")], "depend on"),
         ([("SET", "k", 1), ("DBSIZE",)] * 100, "span shards"),
+        ([("GET", "a"), ("GET", "b"), ("EVAL", "return 1", 0)] * 50, "depend on"),
     ],
-    ids=["blocking", "fan-out"],
+    ids=["blocking", "fan-out", "keyless"],
 )
 def test_shards_merge_for_costs_without_multi_key_commands(
     own_server, monkeypatch, commands, reason

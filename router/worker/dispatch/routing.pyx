@@ -145,6 +145,12 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
     return shard
 
 
+cdef int32_t count_wait(WorkerState worker) noexcept:
+    """Tell `shards auto` that a pipeline has to wait for another shard. Return -1."""
+    worker.host.pipeline_waits += 1
+    return -1
+
+
 cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpec *spec,
                            const char *raw) noexcept:
     """The shard of a message, or of a script or EXEC (`spec` NULL) without keys. O(runs in flight)
@@ -158,7 +164,7 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
     cdef int32_t home = -1 if spec == NULL or publishes else script_home(worker, raw)
     if home >= 0:
         session.gathers_scripts = False     # a batch would have to discover its keys
-        return home if shard == home or shard == NOTHING_IN_FLIGHT else -1
+        return home if shard == home or shard == NOTHING_IN_FLIGHT else count_wait(worker)
     if shard == NOTHING_IN_FLIGHT:
         shard = idle_shard(worker, session, raw if publishes else NULL)
     else:
@@ -167,7 +173,7 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
             if shard < 0:
                 shard = ring_last(&session.ring).shard
         if shard < 0 or not worker.shards[shard].has_slots:
-            return -1
+            return count_wait(worker)
     if publishes:
         session.publisher = shard
     return shard
@@ -199,7 +205,7 @@ cdef bint waits_to_publish(WorkerState worker, Session session, int32_t shard,
     else:
         worker.finish(session)
         await_replies(session)
-        worker.host.pipeline_waits += 1
+        count_wait(worker)
         return True
     return False
 
