@@ -33,7 +33,7 @@ EXTENSIONS = [*modules(".pyx"), Path(*SHARED_UTILITY.split("."))]
 TRY = ROOT / "scripts" / "try_installed.py"
 LIBRARY_TESTS = (
     "tests/integration/test_smoke.py",
-    "tests/unit/shardctl/assess/test_assess.py",
+    "tests/unit/shardctl/assess/test_assess.py::test_an_unfinished_argument_is_malformed",
     "tests/unit/shards/test_search_limits.py",
     *(f"tests/property/test_{name}.py" for name in ("json_fuzz", "search_queries", "vectors")),
 )

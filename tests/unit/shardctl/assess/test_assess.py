@@ -73,6 +73,11 @@ def test_other_encodings_give_the_same_report(encode):
     assert assess(encode(text)) == assess(text)
 
 
+def test_an_unfinished_argument_is_malformed():
+    assert monitor.LINE.fullmatch('1.5 [0 a:1] "SET" "k" "secret"')
+    assert not monitor.LINE.fullmatch('1.5 [0 a:1] "SET" "k" "secret')
+
+
 def test_malformed_lines_are_counted():
     bad = b'junk\n\xff\x00\n\n1.5 [0 a:1] "SET" "k" "\\q"\n1.5 [0 a:1] "SET" "k" "secret'
     found = assess(capture(CACHE, 5).encode() + bad)
