@@ -144,6 +144,17 @@ def test_shards_merge_for_costs_without_multi_key_commands(
         assert reason in found["reason"]
 
 
+def test_turning_auto_on_again_forgets_the_reason_for_the_old_count(own_server):
+    server = own_server(shards=0, workers=1)
+    first = "a new server starts with one shard"
+    until(lambda: shape_of(server)["reason"] != first)
+    with server.client(60) as client:
+        assert client.call("CONFIG", "SET", "shards", 2) == b"+OK\r\n"
+        until(lambda: shape_of(server)["shards"] == 2)
+        assert client.call("CONFIG", "SET", "shards", "auto") == b"+OK\r\n"
+    assert shape_of(server)["reason"] == "the data has this count"
+
+
 def restart_with(server, record):
     die_at_once(server)
     use_mode(record)

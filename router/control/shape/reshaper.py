@@ -285,6 +285,7 @@ class Reshaper:
                 await self.remember("")
         if auto and not self.active:
             logger.info("shards auto is on")
+            self.explain("", "")
             await self._set_mode(ModeRecord(Mode.AUTO))
         elif not auto and self._mode.record is not None:
             if self.active:
