@@ -612,6 +612,12 @@ int clock_gettime(clockid_t id, struct timespec *result) {
     default:
         return REAL(clock_gettime)(id, result);
     }
+    if (id == CLOCK_MONOTONIC_COARSE || id == CLOCK_REALTIME_COARSE) {
+        /* The server does some work once per tick of these clocks. */
+        static struct timespec tick;
+        if (tick.tv_nsec == 0) clock_getres(id, &tick);
+        time -= time % tick.tv_nsec;
+    }
     *result = (struct timespec){.tv_sec = time / SECOND, .tv_nsec = time % SECOND};
     return 0;
 }

@@ -5,6 +5,11 @@ Rates are measured in emulated time, so other load on the machine barely affects
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+import time
+
 import pytest
 
 from bench.macro import overview, servers, virtual_cores
@@ -15,6 +20,7 @@ from scripts import oracles
 pytestmark = pytest.mark.skipif(bool(virtual_cores.obstacle()), reason="needs virtual cores")
 
 ROUND_TRIP_SECONDS = 100e-6
+CLOCK_MONOTONIC_COARSE = 6
 COUNTERS = Workload("counters", "", ("INCR n:@a",))
 
 
@@ -33,6 +39,20 @@ def test_a_client_waits_for_the_network_and_a_server_has_one_core(tools):
         with pytest.raises(ServerFailed, match="unknown command"):
             machine.measure(Workload("wrong", "", ("NONSENSE",)), 1)
         assert machine.measure(COUNTERS, 1).rate > 0  # the failed run has released the server
+
+
+def test_the_coarse_clock_advances_in_ticks(tools, tmp_path):
+    (shared := tmp_path / "world").touch()
+    settings = {
+        "LD_PRELOAD": str(tools.library),
+        "VIRTUAL_CORES_FILE": str(shared),
+        "VIRTUAL_CORES_CPUS": "2",
+    }
+    code = f"import time\nfor _ in range(100): print(time.clock_gettime({CLOCK_MONOTONIC_COARSE}))"
+    output = subprocess.check_output([sys.executable, "-c", code], env=os.environ | settings)
+    times = set(map(float, output.split()))
+    ticks = round((max(times) - min(times)) / time.clock_getres(CLOCK_MONOTONIC_COARSE))
+    assert len(times) <= ticks + 1
 
 
 def test_a_default_server_adapts_to_the_emulated_load(tools, monkeypatch):
