@@ -144,9 +144,14 @@ class Machine:
         for _ in range(CHANGES_MAX):
             before = self._shards()
             self._watch(workload, clients, before)
-            if self._hold_shape() == before:
+            policy = self._hold_shape()
+            if self._shards() == before:
                 return
             self._warm_up(workload)
+            # After a merge, the server waits before it splits again. Turning `shards auto` on for
+            # another round would end that wait.
+            if policy["hold_seconds"]:
+                return
         raise ServerFailed(f"the shard count changed {CHANGES_MAX} times under a steady load")
 
     def _watch(self, workload: Workload, clients: int, shards: int) -> None:
@@ -205,8 +210,8 @@ class Machine:
         operations, elapsed, _, _, *others, busy = figures
         return Outcome(operations / elapsed, others[0] / elapsed if others else 0, busy / elapsed)
 
-    def _hold_shape(self) -> int:
-        """Wait until automatic resharding settles, then freeze the shard count and return it."""
+    def _hold_shape(self) -> dict[str, Any]:
+        """Freeze the shard count once resharding settles, and return the policy's last state."""
         deadline, calm_checks = time.monotonic() + SETTLE_SECONDS_MAX, 0
         # Check twice, because the policy looks idle for a moment between changing the key groups
         # and resizing.
@@ -217,9 +222,8 @@ class Machine:
             calm_checks = calm_checks + 1 if is_calm else 0
             if time.monotonic() > deadline:
                 raise ServerFailed(f"the shape did not settle: {policy}")
-        count = self._shards()
-        self._call("CONFIG", "SET", "shards", str(count))
-        return count
+        self._call("CONFIG", "SET", "shards", str(self._shards()))
+        return policy
 
     def _shards(self) -> int:
         return list(overview.roles(self.server).values()).count("shards")

@@ -14,7 +14,8 @@ import pytest
 from bench.macro import emulation, scaling, virtual_cores
 from bench.macro.emulation import BACKGROUND, DEFAULT, FIXED, REFERENCE
 from bench.macro.report_scaling import Report
-from bench.macro.virtual_cores import Outcome
+from bench.macro.servers import ServerFailed
+from bench.macro.virtual_cores import Machine, Outcome
 from bench.macro.workloads import WORKLOADS
 
 
@@ -114,3 +115,21 @@ def test_the_sweep_grows_with_the_machine() -> None:
     for one in scaling.points(range(64)):
         assert len(one.server_cpus) == one.cpus <= len(one.load_cpus)
         assert set(one.server_cpus).isdisjoint(one.load_cpus)
+
+
+def undoing_every_split(hold_seconds):
+    machine = Mock()
+    machine._shards = lambda: 3 if machine._watch.call_count % 2 else 1
+    machine._hold_shape = lambda: {"hold_seconds": hold_seconds if machine._shards() == 1 else 0}
+    return machine
+
+
+def test_adaptation_ends_when_the_server_waits_after_a_merge():
+    machine = undoing_every_split(hold_seconds=3600)
+    Machine.adapt(machine, WORKLOADS[0], 16)
+    assert machine._watch.call_count == 2
+
+
+def test_a_server_that_flaps_without_waiting_fails_the_run():
+    with pytest.raises(ServerFailed, match="changed 5 times"):
+        Machine.adapt(undoing_every_split(hold_seconds=0), WORKLOADS[0], 16)
