@@ -124,15 +124,14 @@ cdef class Zone:
         cdef size_t usable = malloc_usable_size(block)
         cdef void *copy = pool_alloc(pool, size)
         for _ in range(<int>RETRIES_MAX):
-            if self.state_of(copy) == IN_ZONE:
-                hold(self, pool, copy)
-                copy = pool_alloc(pool, size)
-            elif malloc_usable_size(copy) > usable:
+            if self.state_of(copy) != IN_ZONE and malloc_usable_size(copy) > usable:
                 # An unsplit chunk would raise used_memory, and a full cache would evict for it.
                 pool_free(pool, copy)
                 copy = pool_resize(pool, pool_alloc(pool, usable + SPLIT_BYTES), size)
-            else:
+            if self.state_of(copy) != IN_ZONE:
                 break
+            hold(self, pool, copy)
+            copy = pool_alloc(pool, size)
         memcpy(copy, block, size)
         if usable < sizeof(void *):     # no room for its link; glibc has no such blocks
             block = pool_resize(pool, block, sizeof(void *))

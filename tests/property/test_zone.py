@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from random import Random
 
 import pytest
@@ -86,6 +88,37 @@ def test_blocks_leave_the_zone_intact(seed, kind):
         heap.free(block)
     assert heap.blocks.used_memory == 0
     assert moved > 1000 or not (HAS_HEAP or is_everything)
+
+
+# On a new heap, move a block when the only gaps outside the range are slightly too large for it.
+PAST_OVERSIZED_GAPS = f"""
+from array import array
+from tests.probes.zone import Blocks
+from shards.keyspace.zone import Zone
+
+def move():
+    blocks, small, large = Blocks(), array("Q", [0]) * 200_000, array("Q", [0]) * 20_000
+    for addresses, size in ((large, 40), (small, 24)):
+        for index in range(len(addresses)):
+            addresses[index] = blocks.add(bytes(size))
+    zone = Zone({ZONE_BYTES})
+    all(iter(zone.prepare, False))
+    for index in range(-5000, -1):
+        blocks.free(small[index])
+    for index in range(-100, -1, 4):
+        blocks.free(large[index])
+    blocks.add(bytes(2000))  # makes malloc sort its free chunks
+    copy = blocks.move(zone, small[-1], 24)
+    return int(blocks.is_in(zone, copy)), blocks.held_bytes(zone) - blocks.usable(small[-1])
+
+print(*move())
+"""
+
+
+def test_only_gaps_in_the_range_count_towards_giving_up():
+    output = subprocess.check_output([sys.executable, "-c", PAST_OVERSIZED_GAPS])
+    has_stayed, gap_bytes = map(int, output.split())
+    assert not has_stayed or gap_bytes >= GIVEN_UP_BYTES
 
 
 def test_a_zone_that_was_never_set_up_is_freed():
