@@ -59,13 +59,19 @@ def write_shards(directory: Path, value: str, shards: int = 2) -> int:
     return number
 
 
+def run_without_threads(coroutine):
+    """If a thread is still exiting at the next fork, the child inherits ASan's allocator lock."""
+    with mock.patch.object(DiskQueue, "_start", DiskQueue._work):
+        return asyncio.run(coroutine)
+
+
 def save(
     directory: Path, value: str, name: str = NAME, *, copy: bool = True, slots: Any = SLOTS
 ) -> str:
     stored = files_of(directory, name, copy=copy)
     stored.target = directory, name
     stored._commit("", write_shards(directory, value, len(slots)), slots, directory)
-    return asyncio.run(stored.copy.publish(directory, name, 0))
+    return run_without_threads(stored.copy.publish(directory, name, 0))
 
 
 def save_as_released(directory: Path, value: str) -> None:
@@ -87,9 +93,7 @@ def start(directory: Path, name: str = NAME, *, copy: bool = True) -> str:
     restored = stored.is_restoring = restoring.begin_restore(directory, name)
     sources = snapshot_set.sources(directory, name, [((0, 16383),)], 0, restored=restored)
     value = value_in(*(source.path for source in sources))
-    # No thread: if it is still exiting at the next fork, the child inherits ASan's allocator lock.
-    with mock.patch.object(DiskQueue, "_start", DiskQueue._work):
-        asyncio.run(stored.loaded())
+    run_without_threads(stored.loaded())
     return value
 
 
