@@ -70,6 +70,6 @@ class Dispatcher(DispatcherBase):
         args: list[bytes],
         reply: bytes,
         counted: bool = False,
-        waited_ns: int = 0,
+        elapsed_ns: int = 0,
     ) -> None: ...
     def set_monitor(self, monitor: Monitor, latency_tracking: bool) -> None: ...

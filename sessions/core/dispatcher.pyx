@@ -559,14 +559,18 @@ cdef class Dispatcher(DispatcherBase):
         self.query_buffer_max = min(query_buffer_max, <size_t>COMMAND_BYTES_MAX)
 
     def count_call(self, Session session, int32_t id, uint64_t nanoseconds, list args, bytes reply,
-                   bint counted=False, uint64_t waited_ns=0):
+                   bint counted=False, uint64_t elapsed_ns=0):
         """Count a command that the host has run, and its error if that is the raw reply.
 
         `counted`: the error itself is counted elsewhere.
+        `elapsed_ns`: wall time, which is longer if it waited, or shorter if shards ran in parallel.
         """
-        cdef int64_t microseconds = nanoseconds // 1000
-        self.counts.count_call(id, nanoseconds + waited_ns)
-        self.counts.microseconds[id] -= (nanoseconds + waited_ns) // 1000 - microseconds
+        elapsed_ns = elapsed_ns or nanoseconds
+        cdef uint64_t duration_ns = min(nanoseconds, elapsed_ns)
+        cdef uint64_t waited_ns = elapsed_ns - duration_ns
+        cdef int64_t microseconds = duration_ns // 1000
+        self.counts.count_call(id, elapsed_ns)
+        self.counts.microseconds[id] += nanoseconds // 1000 - elapsed_ns // 1000
         if <int64_t>(waited_ns // 1000) >= max(self.slow_us, 1):
             self.monitor.note_wait(waited_ns // 1000)
         if microseconds >= self.slow_us:

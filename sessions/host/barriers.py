@@ -252,9 +252,9 @@ class Barriers:
                 reply = await self.ask_shards(session, command, args)
                 elapsed = time.perf_counter_ns() - started
                 self.coordination_ns += 0 if command.is_independent else elapsed
-                executed = min(self.executed_ns.pop(session, 0) or elapsed, elapsed)
+                executed = self.executed_ns.pop(session, 0) or elapsed
                 self.dispatcher.count_call(
-                    session, command.id, executed, args, reply, waited_ns=elapsed - executed
+                    session, command.id, executed, args, reply, elapsed_ns=elapsed
                 )
         except Readmit:
             self.resubmit(session, args)

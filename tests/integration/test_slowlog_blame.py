@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import pytest
@@ -35,7 +36,7 @@ def durations(client, *commands):
     return found
 
 
-@pytest.mark.parametrize(
+every_exec_path = pytest.mark.parametrize(
     "extra",
     [
         [],
@@ -45,10 +46,23 @@ def durations(client, *commands):
     ],
     ids=["split", "planned", "batched", "stepwise"],
 )
+
+
+@every_exec_path
 def test_a_slow_command_of_a_cross_shard_exec_keeps_its_time(client, extra):
     block = ("MULTI",), ("INCR", f"{{{A}}}n"), *extra, SLOW, ("DECR", f"{{{B}}}n"), *extra
     found = durations(client, *[*block, ("EXEC",)] * 3)
     assert found["LCS"] > 3 * max(found["INCR"], found["DECR"], found.get("EVAL", 0))
+
+
+@every_exec_path
+def test_an_exec_includes_commands_that_ran_in_parallel(client, extra):
+    other = f"{{{B}}}text"
+    client.pipeline([("COPY", TEXT, other), ("CONFIG", "RESETSTAT")])
+    client.pipeline([("MULTI",), *extra, SLOW, ("LCS", other, other, "LEN"), ("EXEC",)])
+    stats = client.call("INFO", "commandstats")
+    times = dict(re.findall(rb"cmdstat_(\w+):calls=\d+,usec=(\d+)", stats))
+    assert int(times[b"exec"]) + 1 >= int(times[b"lcs"]) > 1000
 
 
 def test_contended_execs_in_a_batch_keep_their_times(connect, client):

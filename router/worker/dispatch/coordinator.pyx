@@ -258,6 +258,7 @@ cdef class Coordination(Member):
     cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
     cdef int64_t started_ns
     cdef uint64_t executed_ns       # by all shards, and merging here
+    cdef uint64_t duration_ns       # less than that if the shards ran in parallel
     cdef dict slow                  # offset in `request` -> nanoseconds; or None
     cdef int64_t watched_until_ms   # the earliest deadline of a watched key
     cdef uint64_t total             # the sum, the streams with entries, or the keys up to an error
@@ -1063,7 +1064,7 @@ cdef class Coordination(Member):
         # Exclude the time spent behind other transactions, or a whole pipeline would look slow.
         cdef uint64_t elapsed = now_ns - max(self.started_ns, coordinator.ended_ns)
         coordinator.ended_ns = now_ns
-        self.executed_ns = min(self.executed_ns, <uint64_t>(now_ns - self.started_ns))
+        self.duration_ns = min(self.executed_ns, <uint64_t>(now_ns - self.started_ns))
         cdef CommandQueue release = coordinator.release
         if unlikely(self.debts is not None):
             release = add_command(None, self.batches.table, release_command(self.debts), 0)
@@ -1092,7 +1093,7 @@ cdef class Coordination(Member):
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
         if self.batches.pacer is not None:
-            self.batches.pacer.spend(session.slot, self.executed_ns)
+            self.batches.pacer.spend(session.slot, self.duration_ns)
         session.complete_pending(self.sequence)
         return self.advance()
 
@@ -1122,9 +1123,9 @@ cdef class Coordination(Member):
         self.record_times(elapsed)
         if unlikely(is_error(reply)):
             self.batches.counts.count_failure(self.command, reply.data[1:reply.size - 2])
-        if unlikely(<int64_t>(self.executed_ns // 1000) >= self.batches.slow_us):
+        if unlikely(<int64_t>(self.duration_ns // 1000) >= self.batches.slow_us):
             self.batches.note_slow(
-                session, self.command, split_command(self.request.data), self.executed_ns // 1000)
+                session, self.command, split_command(self.request.data), self.duration_ns // 1000)
         return 0
 
     cdef int record_commands(self, Session session) except -1:
