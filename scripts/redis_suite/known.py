@@ -166,6 +166,10 @@ FAILURES = {
         "The test interrupts a full sync with `SHUTDOWN`, which waits for that replica here. Redis "
         "does not wait while its replication offset is 0."
     ),
+    "(state change during long script|allow-stale shebang|Lua stack leak).*not known in dict": (
+        "The test promotes a replica while a script is busy. The primary may then disconnect the "
+        "script's client, because a failover could lose its write. That breaks the later tests."
+    ),
     "Process title set": "The test expects the program to be named `redis-server`.",
     "EVAL does not leak|Verify Lua performs GC correctly.*to be less than": (
         "The test limits Lua's memory. shardis reports the sum over the interpreters of all "
