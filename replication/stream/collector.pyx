@@ -46,7 +46,8 @@ pipelines that are still unanswered is lost by that."""
 URGENT_POLLS_MAX = 500
 """The same while `is_urgent`. The stream then also stops waiting for that shard's transactions."""
 GAP_SECONDS_MAX = 10.0
-"""For the replicas to get the remaining writes after a shard's crash, if `outlasts_shards`."""
+"""For the replicas to get the remaining writes after a shard's crash, if `outlasts_shards`.
+The stream ends sooner at a transaction that stays incomplete for URGENT_POLLS_MAX."""
 SHARD_EXITED = "a shard exited unexpectedly"
 
 
@@ -84,6 +85,7 @@ cdef class Collector:
     def __init__(self, table, path, rounds, shards, loop, emit, broken, poller=None):
         self._poller = poller
         self.merger = Merger(table)
+        self.merger.shards_are_alive = self._shards_are_alive
         self.shards = shards
         self._rounds = rounds
         self._path = path
@@ -102,6 +104,7 @@ cdef class Collector:
         if self.closed:
             return
         self.closed = True
+        self.merger.shards_are_alive = bool     # so that no cycle keeps its queues
         for ring in self._rings.values():
             ring.kept = False
         self._stop_listening()
@@ -212,7 +215,13 @@ cdef class Collector:
 
     cdef bint _defers(self) except -1:
         is_late = max(self._late_polls, self._blocked_polls) > URGENT_POLLS_MAX
-        return self.has_gap or (self.is_urgent and is_late)
+        return self.is_urgent and is_late
+
+    def _shards_are_alive(self):
+        """A shard's connection closes before the router reaps it, and so before workers know."""
+        for connection in list(self._rings):
+            self._check(connection)
+        return not self.has_gap
 
     cpdef _end_drains(self):
         while self._drains and (self.closed or self._drains[0][0] <= self.merger.merged):
@@ -229,7 +238,7 @@ cdef class Collector:
             raise StreamBroken(SHARD_EXITED)
         if not self._blocked_on or self.merger.blocked_on != self._blocked_on:
             self._blocked_on, self._blocked_polls = self.merger.blocked_on, 0
-        elif self._blocked_polls > BLOCKED_POLLS_MAX:
+        elif self._blocked_polls > (URGENT_POLLS_MAX if self.has_gap else BLOCKED_POLLS_MAX):
             raise StreamBroken("a cross-shard transaction did not commit on all its shards")
 
     cdef _stay_awake(self):
@@ -286,9 +295,7 @@ cdef class Collector:
             ring.id = os.fstat(fds[0]).st_ino
         finally:
             os.close(fds[0])
-        for other in list(self._rings):  # the new shard may replace one that crashed
-            self._check(other)
-        if self.has_gap:
+        if not self._shards_are_alive():    # the new shard may replace one that crashed
             return
         self._accepted.remove(connection)
         self._rings[connection] = ring

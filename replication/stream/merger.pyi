@@ -1,3 +1,4 @@
+from collections.abc import Callable
 from typing import final
 
 from protocol.table import NativeTable
@@ -17,6 +18,7 @@ class Merger:
         """Add a shard's ring buffer, which is then read until it is closed and empty."""
 
     keeps_cursors: bool  # wait for all parts of a bundle, so that `cursors` has a result
+    shards_are_alive: Callable[[], bool]  # if not, nothing passes an incomplete transaction
     def merge(self, limit: int, defers: bool = False) -> bytes:
         """Return the next commands with stamps up to `limit`. O(bytes). Raises StreamBroken.
 
@@ -51,6 +53,6 @@ class Merger:
 
     @property
     def idle(self) -> bool:
-        """Whether the last `merge` read no new data, and left no writes queued."""
+        """Whether the last `merge` read nothing, took no transaction and left nothing queued."""
 
     def check(self) -> None: ...

@@ -14,7 +14,10 @@ Contract
 4. A bundle (protocol/bundles) goes out at its last part instead. One part may have waited for
    earlier writes to its keys, and all keep their locks until then. Other records pass it, unless
    `keeps_cursors` is set, since there are no cursors between its parts.
-5. Other records are copied without parsing. The output never ends inside a transaction.
+5. Only its locks keep later records from depending on an incomplete transaction, and a worker
+   releases them once a participant has died. So nothing passes one unless `shards_are_alive` is
+   still true after the rings were read.
+6. Other records are copied without parsing. The output never ends inside a transaction.
 """
 
 cimport cython
@@ -181,6 +184,8 @@ cdef class Merger:
     cdef readonly uint64_t blocked_on
     cdef readonly bint idle
     cdef public bint keeps_cursors
+    cdef public object shards_are_alive
+    cdef object were_alive      # its result in this merge; None until that is needed
 
     def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX):
         self.table = table
@@ -192,6 +197,7 @@ cdef class Merger:
         self.finished = set()
         self.database = -1
         self.queue_bytes_max = queue_bytes_max
+        self.shards_are_alive = lambda: True
 
     def __dealloc__(self):
         buffer_free(&self.out)
@@ -246,8 +252,12 @@ cdef class Merger:
         while self.completed:
             transaction = self.transactions.pop(self.completed.pop(0))
             self._emit_transaction(transaction.parts)
-        self.defers = defers
-        self._emit_until(limit)
+        self.defers, self.were_alive = defers, None
+        self.blocked_on = self._find_unlocked()
+        if self.blocked_on:
+            self.merged = -1
+        else:
+            self._emit_until(limit)
         for queue in self.queues[:]:
             queued += queue.end - queue.start - min(queue.largest, queue.end - queue.start)
             if queue.start < queue.end:
@@ -263,6 +273,21 @@ cdef class Merger:
         if self.out.size > KEEP_BYTES:
             buffer_free(&self.out)
         return data
+
+    cdef bint _are_locks_held(self) except -1:
+        """Contract 5."""
+        if self.were_alive is None:
+            self.were_alive = self.shards_are_alive()
+        return self.were_alive
+
+    cdef uint64_t _find_unlocked(self) except? 0:
+        """An incomplete transaction that has been passed, but may have lost its locks; or 0."""
+        cdef PendingCommit transaction
+        for number in self.taken:
+            transaction = self.transactions.get(number)
+            if transaction is not None and transaction.is_deferred and transaction.missing:
+                return 0 if self._are_locks_held() else number
+        return 0
 
     cdef bint _read(self, Queue queue) except -1:
         """Empty a ring. Return whether it had all of its shard's records."""
@@ -319,7 +344,6 @@ cdef class Merger:
     cdef int _emit_until(self, int64_t limit) except -1:
         cdef Queue queue, first = None
         cdef int64_t stamp, lowest, second
-        self.blocked_on = 0
         while True:
             lowest = second = INT64_MAX
             for queue in self.queues:
@@ -370,7 +394,7 @@ cdef class Merger:
         if not is_part(frame):
             self._emit_plain(frame)
         elif transaction is not None and transaction.missing:
-            if not (self.defers or transaction.is_deferred):
+            if not ((self.defers or transaction.is_deferred) and self._are_locks_held()):
                 self.blocked_on = frame.transaction
                 return False
             transaction.is_deferred = True
@@ -386,8 +410,9 @@ cdef class Merger:
         """Pop a part of a bundle, and emit that with its last one. False: it has to wait."""
         cdef object number = queue.head().transaction
         cdef PendingCommit bundle = self.transactions[number]
-        if (self.keeps_cursors and (bundle.missing or bundle.last_stamp > limit)
-                and not (self.defers or bundle.is_deferred)):
+        cdef bint waits = self.keeps_cursors and not (self.defers or bundle.is_deferred)
+        if (waits and (bundle.missing or bundle.last_stamp > limit)
+                or bundle.missing and not self._are_locks_held()):
             self.blocked_on = number
             return False
         bundle.is_deferred = True
@@ -401,6 +426,7 @@ cdef class Merger:
     cdef int _count_taken(self, uint64_t transaction) except -1:
         cdef object number = transaction
         cdef uint64_t count = <uint64_t>self.taken.pop(number, 0) + 1
+        self.idle = False       # the cursors change, even if nothing is read or emitted
         if count < transaction & PARTICIPANTS_MAX:
             self.taken[number] = count
         else:

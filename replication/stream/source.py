@@ -203,7 +203,7 @@ class Stream:
 
         With `is_urgent`, it skips a stalled shard after a short wait, and can survive a crash of
         the replication process. With `outlasts_shards`, it delivers the remaining writes for some
-        seconds after a shard has crashed.
+        seconds after a shard has crashed, up to the first transaction that lacks a part.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return

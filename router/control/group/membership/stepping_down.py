@@ -4,7 +4,8 @@ The crash forces the primary to change its replication ID, so all its replicas w
 sync. With min-replicas-to-write, it could take no writes until one had finished.
 
 The replicas still share the old ID. If one of them is promoted instead, the others continue with a
-partial resync.
+partial resync. But the stream ends at a transaction that the crash has left incomplete. Only the
+primary can complete that one, so it then keeps its role.
 """
 
 from __future__ import annotations
