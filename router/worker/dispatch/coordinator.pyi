@@ -6,9 +6,6 @@ from router.worker.dispatch.bundler import Bundler
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 
-class EnvelopeError(Exception):
-    """A shard sent a malformed message. Nothing more is read from that link."""
-
 @final
 class Coordinator:
     """Coordinates transactions such as MSET, whose work on each shard is known in advance."""

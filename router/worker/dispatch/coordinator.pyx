@@ -4,21 +4,18 @@ from collections import deque
 
 from persistence.commit.debts import release_command
 from protocol.commands import F, Response
+from protocol.errors import LOADING
 from protocol.strategies import Compute, PerKey
-from protocol.errors import LOADING, OVERSIZE_ERROR
-from protocol.instants import instant_us, time_reply
-from sessions.stats.disconnections import close_for_output
+from router.worker.dispatch.reply_merging import EnvelopeError
 
 cimport cython
-from libc.stdint cimport (
-    INT64_MAX, UINT32_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t,
-)
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
-from libc.string cimport memchr, memcmp, memset
+from libc.string cimport memchr, memset
 
 from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
-from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
-from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
+from persistence.aof.log cimport PARTICIPANTS_MAX, PARTICIPANT_BITS
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.bundles cimport BundleHeader, SharedCommand
 from protocol.counters cimport COUNTER_START
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_PER_STREAM
@@ -27,43 +24,38 @@ from protocol.envelope cimport (
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT,
     TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
-from protocol.histogram cimport histogram_record
-from shards.series_tables.links cimport needs_links
 from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
-from protocol.numbers cimport parse_int64
-from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE, RUN_FOR_CLIENT
+from protocol.oversize cimport PART_OVERSIZE, RUN_FOR_CLIENT
 from protocol.part_times cimport executed_ns, slow_commands, slow_count
-from protocol.replies cimport skip
-from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
+from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport LOG_VERBATIM, has_one_key
-from protocol.timestamps cimport expiry_time, latest, wall_time
 from router.worker.dispatch.batches cimport await_replies, describe_client, share_time
-from router.worker.dispatch.bundler cimport Member, may_follow, seal_before
+from router.worker.dispatch.bundler cimport may_follow, seal_before
 from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.journal_queue cimport ROOM_LATER, ROOM_NONE, ROOM_NOW
-from router.worker.dispatch.keyless cimport (
-    BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
-)
+from router.worker.dispatch.keyless cimport BY_KEY, Item, Planner, Slice
 from router.worker.dispatch.long_replies cimport LongReply
+from router.worker.dispatch.reply_merging cimport MergedRequest, drop_reply
 from router.worker.dispatch.short_ttls cimport starts_ttl, ttl_syntaxes
+from router.worker.dispatch.split_request cimport (
+    PHASE_COMMIT, PHASE_IDLE, PHASE_LOCK, PHASE_ONLY, PHASE_RELEASE, POLICY_EXEC, POLICY_FAN_OUT,
+    POLICY_INTERLEAVE, POLICY_NONE, POLICY_SINGLE, POLICY_STREAMS, POLICY_SUCCEEDED, POLICY_SUM,
+    POLICY_SUMMARY, Participant, has_commands, is_merged,
+)
 from router.worker.dispatch.spreading cimport append_shares
-from router.worker.dispatch.stream_reads cimport (
-    add_stream_read, count_streams, list_streams, match_streams,
-)
-from router.worker.dispatch.weighing cimport weigh_reply
-from sessions.buffers.output cimport (
-    output_bytes, output_free, output_pop_block, output_seal, output_splice,
-)
+from router.worker.dispatch.stream_reads cimport add_stream_read, count_streams, list_streams
+from sessions.buffers.output cimport output_bytes, output_free
 from sessions.buffers.queue cimport add_command, split_command
-from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty
+from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
 )
 from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
+from shards.series_tables.links cimport needs_links
 
 cdef enum:
     REPLY_BYTES_MAX = 8 << 20           # for all open transactions together
@@ -90,43 +82,8 @@ cdef Knob PART_BYTES_MAX = knob("subtransaction-bytes", 1 << 20, lowest=64)
 # EXECs are not batched while their replies are larger.
 cdef Knob BATCHED_REPLY_BYTES_MAX = knob("batched-reply-bytes", 16 << 10, lowest=16)
 
-cdef enum Policy:               # how the participants' replies are merged
-    POLICY_NONE                 # the command is not split here
-    POLICY_INTERLEAVE           # array elements in the order of the keys
-    POLICY_STREAMS              # the same, but some keys have none: see stream_reads.pxd
-    POLICY_SUM
-    POLICY_SUCCEEDED            # the first reply, as all are alike
-    POLICY_EXEC                 # replies in the order of the commands
-    POLICY_SINGLE               # one command on one shard, in a bundle
-    POLICY_FAN_OUT              # as the command declares: see keyless.pxd
-    POLICY_SUMMARY              # likewise: see strategies.Summary
-
-cdef enum Phase:
-    PHASE_LOCK
-    PHASE_COMMIT
-    PHASE_RELEASE               # the client has been answered
-    PHASE_ONLY                  # without locks: contracts 4 and 5
-    PHASE_IDLE
-
-cdef struct Participant:
-    int32_t shard
-    uint32_t item_count
-    Item *first
-    uint8_t watches             # the client watches keys on this shard
-    uint8_t locked              # it holds locks, or has been asked for them
-    uint8_t prepared            # its commands wait for COMMIT
-    uint8_t pending             # its reply is incomplete, or has not passed validation
-    uint8_t awaited             # a bit for each phase with an unanswered run
-    uint32_t bytes_in_flight    # of these runs
-    uint32_t blocks             # of its reply, still to arrive on the bulk link
-    uint64_t journal_at
-    Slice reply                 # `output` without the lock grant
-    Output output
-
 cdef uint64_t ID_COUNTER_MAX = (<uint64_t>1 << TRANSACTION_COUNTER_BITS) - 1
 cdef uint64_t FIRST_ID_COUNTER = ID_COUNTER_MAX - 3     # so that every test crosses the wrap
-cdef bytes REFUSED = b"-REFUSED\r\n"
-cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of: "
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
@@ -139,20 +96,6 @@ cdef dict POLICIES = {
     Response.AGG_SUM: POLICY_SUM,
     Response.ALL_SUCCEEDED: POLICY_SUCCEEDED,
 }
-
-
-class EnvelopeError(Exception):
-    """A shard sent a malformed message. Nothing more is read from its link."""
-
-
-cdef inline bint has_commands(uint8_t policy) noexcept:
-    """Whether the items are whole commands."""
-    return policy in (POLICY_EXEC, POLICY_SINGLE, POLICY_FAN_OUT)
-
-
-cdef inline bint is_merged(uint8_t policy) noexcept:
-    """Whether a function of the command builds the reply."""
-    return policy == POLICY_FAN_OUT or policy == POLICY_SUMMARY
 
 
 cdef inline bint reads_values(uint8_t policy) noexcept:
@@ -179,99 +122,20 @@ cdef inline void prefetch_bytes(const void *data, size_t size) noexcept nogil:
         prefetch(<const char *>data + line * CACHE_LINE)
 
 
-cdef inline bint is_error(Slice reply) noexcept:
-    return reply.size and reply.data[0] == c"-"
-
-
-cdef inline Slice consume(Slice *rest, size_t size) noexcept:
-    rest.data += size
-    rest.size -= size
-    return Slice(rest.data - size, size)
-
-
-cdef inline Slice read_reply(Slice *rest) except *:
-    cdef Py_ssize_t size = skip(rest.data, rest.size, 0)
-    if unlikely(size < 0):
-        raise EnvelopeError("missing or malformed reply")
-    return consume(rest, size)
-
-
-cdef int64_t read_number(Slice *rest, char kind) except? -1:
-    """Consume an integer reply or an array header."""
-    cdef const char *end = <const char *>memchr(rest.data, c"\n", rest.size) if rest.size else NULL
-    cdef int64_t number = 0
-    if (
-        end == NULL or rest.data[0] != kind or (end - 1)[0] != c"\r"
-        or not parse_int64(rest.data + 1, end - rest.data - 2, &number)
-    ):
-        raise EnvelopeError(f"expected '{kind:c}' and a number")
-    consume(rest, end + 1 - rest.data)
-    return number
-
-
-cdef Slice flatten(Output *output, bint is_last) noexcept:
-    """Join a reply's blocks and its tail. The last reply may stay in its only block."""
-    if unlikely(output.first != NULL):
-        if is_last and output.first.next == NULL and output.tail.used == 0:
-            return Slice(output.first.data, output.first.size)
-        output_seal(output)
-        buffer_reserve(&output.tail, output_bytes(output))
-        while output.first != NULL:
-            buffer_append(&output.tail, output.first.data, output.first.size)
-            output_pop_block(output)
-    return Slice(output.tail.data, output.tail.used)
-
-
-cdef void drop_reply(Participant *participant) noexcept:
-    """Free a shard's reply. None of its blocks may be in flight."""
-    cdef Item *item = participant.first
-    output_free(&participant.output)
-    participant.reply = Slice(b"_\r\n", 3)      # for the stats
-    while item != NULL:
-        item.reply = participant.reply
-        item = item.next
-
-
 @cython.final
 @cython.internal
-cdef class Coordination(Member):
+cdef class Coordination(MergedRequest):
     """A pooled transaction. It keeps its client slot and its buffers between uses."""
 
     cdef Coordinator coordinator
-    cdef Batches batches
     cdef Coordination next           # in the pool; while in use, the one that starts after it
     cdef uint32_t slot
     cdef uint32_t serial            # counts its uses
-    cdef uint8_t phase, policy, writes
     cdef uint8_t is_open            # counted in the coordinator's `open`
     cdef uint8_t was_used           # since the coordinator's last `trim`
-    cdef uint8_t journaled, watch_failed
-    cdef uint8_t is_oversize        # a reply was dropped: see protocol/oversize
-    cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint8_t is_merging         # all shards have answered, and a task will finish it
-    cdef uint8_t is_summarized      # `merged` is the reply, and the shards count the lookups
-    cdef uint8_t is_long            # contract 13. `merged` is a LongReply, or None for KEYS.
-    cdef uint16_t command
-    cdef bytes error                # why it cannot complete, or None
-    cdef object merged              # owns the replies that no shard has sent as they are
     cdef list debts                 # the parts that dead shards owe, for RELEASE; or None
-    cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
     cdef int64_t started_ns
-    cdef uint64_t executed_ns       # by all shards, and merging here
-    cdef uint64_t duration_ns       # less than that if the shards ran in parallel
-    cdef dict slow                  # offset in `request` -> nanoseconds; or None
-    cdef int64_t watched_until_ms   # the earliest deadline of a watched key
-    cdef uint64_t total             # the sum, the streams with entries, or the keys up to an error
-    cdef uint64_t reply_bytes       # from all shards, if a limit applies to the client
-    cdef RunHeader run              # what all its runs have in common
-    cdef TransactionHeader label
-    cdef Participant *participants  # owned, in shard order
-    cdef uint32_t count, capacity
-    cdef Item *items                # in `plan.items`, in the client's order
-    cdef uint32_t item_count
-    cdef Plan plan
-    cdef Buffer request             # as the client sent it
-    cdef Buffer spreads             # of an EXEC: the layout of spreading.pxd
     cdef Span name                  # of a multi-key command, in `request`
     cdef uint32_t key_step
     cdef Span shared                # what all shards get after the last key, or before streams
@@ -367,12 +231,6 @@ cdef class Coordination(Member):
 
     # -- splitting
 
-    cdef void adopt_plan(self) noexcept:
-        self.is_planned = True
-        self.items = items_of(&self.plan)
-        self.item_count = item_count_of(&self.plan)
-        self.run.database = self.plan.first_database
-
     cdef size_t split(self, int32_t keyless_shard, set watching) except? 0:
         """Group the items by shard, and return the size of the largest group. O(items + shards)"""
         cdef const uint16_t *owner = self.batches.owner
@@ -415,7 +273,7 @@ cdef class Coordination(Member):
         cdef CommandHeader header
         queue.count = queue.raw.used = queue.headers.used = 0
         if unlikely(self.is_planned):
-            self.coordinator.planner.add_commands(queue, item, self.request.data, self.run.database)
+            self.planner.add_commands(queue, item, self.request.data, self.run.database)
             return queue
         if has_commands(self.policy):
             while item != NULL:
@@ -645,20 +503,6 @@ cdef class Coordination(Member):
                 return True
         return False
 
-    cdef inline bint is_time(self, const Item *item) except -1:
-        return item.shard == LOCAL and item.header.id == self.batches.table.find(b"TIME", 4)
-
-    cdef int answer_time(self) except -1:
-        cdef Item *item
-        cdef bytes reply = None
-        for item in self.items[:self.item_count]:
-            if self.is_time(item):
-                reply = reply or time_reply(
-                    self.batches.rounds.next_time(instant_us(wall_time(self.label.time_ms))))
-                self.merged.append(reply)
-                item.reply = Slice(reply, len(reply))
-        return 0
-
     cdef int launch(self, bint locks) except -1:
         """Send the first phase to all participants."""
         cdef Coordinator coordinator = self.coordinator
@@ -782,119 +626,6 @@ cdef class Coordination(Member):
         participant.pending = False
         return self.advance()
 
-    cdef int take_long(self, Output *output) except -1:
-        """Note a long read's error. For KEYS, leave only the elements, counted in `total`."""
-        cdef bint is_apart = output.first != NULL and output.first.next != NULL
-        cdef Slice rest = Slice(output.first.data, output.first.size) if is_apart else flatten(
-            output, False)
-        if is_error(rest):
-            self.error = rest.data[1:rest.size - 2]
-        if is_error(rest) or self.merged is not None:
-            return 0
-        self.total += read_number(&rest, c"*")
-        if not is_apart:
-            buffer_consume(&output.tail, output.tail.used - rest.size)
-        elif rest.size:
-            raise EnvelopeError("elements before a bulk reply")
-        else:
-            output_pop_block(output)
-        return 0
-
-    cdef int limit_reply(self, Participant *participant) except -1:
-        """Apply the client's hard output limit and maxmemory-clients to one shard's reply."""
-        cdef Session session = <Session>self.batches.slots[self.client]
-        cdef Pending *pending = ring_at(&session.ring, self.sequence)
-        cdef size_t size = min(participant.reply.size, <size_t>(UINT32_MAX - pending.bytes))
-        if is_merged(self.policy):      # the client gets only the result
-            return 0
-        self.reply_bytes += participant.reply.size
-        cdef bint is_oversize = (
-            self.reply_bytes > OVERSIZE_BYTES_MIN and not self.is_planned
-            and 0 < session.rules.output_hard[session.output_class] < self.reply_bytes)
-        self.is_oversize |= is_oversize
-        if self.batches.client_limit and not is_oversize:
-            pending.bytes += size
-            session.ring.bytes += size
-            weigh_reply(session, size)
-        if is_oversize or session.state & STATE_CLOSED:
-            drop_reply(participant)
-        return 0
-
-    cdef int parse(self, Participant *participant) except -1:
-        """Validate a reply while its sender is known, and locate its elements. O(elements)"""
-        cdef Slice rest = flatten(
-            &participant.output, self.phase == PHASE_ONLY and not is_merged(self.policy))
-        cdef Item *item = participant.first
-        cdef int64_t time_ms, found
-        cdef uint16_t database = self.run.database
-        if (
-            self.phase != PHASE_ONLY and rest.size == <size_t>len(REFUSED)
-            and memcmp(rest.data, <const char *>REFUSED, rest.size) == 0
-        ):
-            self.error = LOADING    # the shard has restarted
-            participant.locked = self.phase != PHASE_LOCK
-            return 0
-        if self.phase == PHASE_LOCK:
-            time_ms = read_number(&rest, c":")
-            self.watch_failed |= time_ms < 0
-            self.label.time_ms = latest(self.label.time_ms, max(time_ms, 0))
-            if participant.watches and rest.size:
-                self.watched_until_ms = min(self.watched_until_ms, read_number(&rest, c":"))
-            self.watch_failed |= expiry_time(self.label.time_ms) > self.watched_until_ms
-            participant.prepared = self.writes or rest.size == 0
-        participant.reply = rest
-        if self.phase == PHASE_LOCK and participant.prepared:
-            pass                    # the commands were only prepared
-        elif has_commands(self.policy):
-            while item != NULL:
-                if unlikely(self.is_planned) and item.database != database:
-                    database = item.database
-                    read_reply(&rest)       # of the subtransaction's SELECT
-                item.reply = read_reply(&rest)
-                item = item.next
-        elif self.policy == POLICY_SUMMARY and not self.is_summarized:
-            self.parse_summary(participant, &rest)
-        elif self.policy in (POLICY_SUCCEEDED, POLICY_SUMMARY) or is_error(rest):
-            read_reply(&rest)
-        elif self.policy == POLICY_SUM:
-            self.total += read_number(&rest, c":")
-        elif self.policy == POLICY_STREAMS:
-            found = match_streams(item, self.request.data, read_reply(&rest))
-            if found < 0:
-                raise EnvelopeError("reply does not match the streams")
-            self.total += found
-        else:
-            if read_number(&rest, c"*") != participant.item_count:
-                raise EnvelopeError("reply length does not match the key count")
-            while item != NULL:
-                item.reply = read_reply(&rest)
-                if item.reply.data[0] not in b"$_" and not (
-                        self.writes and item.reply.data[0] in b":-"):
-                    raise EnvelopeError("expected bulk string replies")
-                item = item.next
-        if unlikely(rest.size != 0):
-            raise EnvelopeError("more replies than commands")
-        return 0
-
-    cdef int parse_summary(self, Participant *participant, Slice *rest) except -1:
-        """Keep the summary in `participant.reply`, or the earliest error in `merged`."""
-        cdef Item *item = participant.first
-        cdef uint64_t looked_up = 0
-        if not is_error(rest[0]):
-            read_number(rest, c"*")
-            for _ in range(min(read_number(rest, c":"), <int64_t>participant.item_count)):
-                item = item.next
-            if (item != NULL) != is_error(rest[0]):
-                raise EnvelopeError("summary does not match the key count")
-            looked_up = 0 if item == NULL else item - self.items + 1
-        cdef Slice reply = read_reply(rest)
-        if not is_error(reply):
-            read_number(&reply, c"$")
-            participant.reply = Slice(reply.data, max(reply.size, <size_t>2) - 2)
-        elif self.merged is None or looked_up < self.total:
-            self.merged, self.total = reply.data[:reply.size], looked_up
-        return 0
-
     cdef bint merge_summaries(self) except -1:
         """Put the reply into `merged`. False: the shards have to count the lookups first."""
         cdef Item *item
@@ -905,7 +636,7 @@ cdef class Coordination(Member):
         if self.merged is not None:
             self.item_count = self.total
         else:
-            self.merged = self.coordinator.planner.strategies[self.command].summary.merge([
+            self.merged = self.planner.strategies[self.command].summary.merge([
                 self.participants[i].reply.data[:self.participants[i].reply.size]
                 for i in range(self.count)])
         cdef bytes name = b"EXISTS" if self.run.flags & RUN_NO_TOUCH else b"TOUCH"
@@ -957,7 +688,7 @@ cdef class Coordination(Member):
 
     cdef bint merge_fan_out(self) except -1:
         """Merge the replies into `merged`. False: a task does, or a SCAN asks more shards."""
-        cdef Planner planner = self.coordinator.planner
+        cdef Planner planner = self.planner
         cdef Participant *participant
         cdef size_t size = 0
         if unlikely(self.is_long) and self.merged is None:
@@ -978,16 +709,6 @@ cdef class Coordination(Member):
             return True
         self.adopt_plan()
         return not self.relaunch()
-
-    cdef object merge_command(self):
-        cdef int64_t began_ns = clock_ns(CLOCK_MONOTONIC)
-        if unlikely(self.is_long):
-            merged = self.merged
-            self.error = (<LongReply>merged).merge(split_command(self.request.data), self.run.resp)
-        else:
-            merged = self.coordinator.planner.merge_command(&self.plan, self.request.data)
-        self.executed_ns += clock_ns(CLOCK_MONOTONIC) - began_ns
-        return merged
 
     async def finish_long_merge(self):
         """It stays open meanwhile, which keeps its buffers and its place in the client's ring."""
@@ -1097,124 +818,6 @@ cdef class Coordination(Member):
         session.complete_pending(self.sequence)
         return self.advance()
 
-    cdef int note_slow(self, const Participant *participant, dict slow) except -1:
-        cdef const Item *item = participant.first
-        cdef uint32_t index = 0
-        self.slow = self.slow or {}
-        while item != NULL:
-            if index in slow:
-                self.slow[item.offset] = self.slow.get(item.offset, 0) + slow[index]
-            item = item.next
-            index += 1
-        return 0
-
-    cdef int record_times(self, uint64_t elapsed) except -1:
-        """The command stats get its execution time, and the histogram includes its waiting."""
-        self.batches.counts.microseconds[self.command] += self.executed_ns // 1000
-        if self.batches.counts.latency_tracking:
-            histogram_record(self.batches.counts.histograms, self.command, elapsed)
-        if unlikely(<int64_t>(elapsed // 1000) >= self.batches.slow_us):
-            self.batches.monitor.note_wait((elapsed - min(elapsed, self.executed_ns)) // 1000)
-        return 0
-
-    cdef int record(self, Session session, Slice reply, uint64_t elapsed) except -1:
-        self.batches.counts.calls[self.command] += 1
-        self.batches.counts.commands += 1
-        self.record_times(elapsed)
-        if unlikely(is_error(reply)):
-            self.batches.counts.count_failure(self.command, reply.data[1:reply.size - 2])
-        if unlikely(<int64_t>(self.duration_ns // 1000) >= self.batches.slow_us):
-            self.batches.note_slow(
-                session, self.command, split_command(self.request.data), self.duration_ns // 1000)
-        return 0
-
-    cdef int record_commands(self, Session session) except -1:
-        """Those of an EXEC that no shard has singled out share the rest of its time."""
-        cdef uint64_t share = self.executed_ns, nanoseconds
-        cdef Item *item
-        if unlikely(self.slow is not None):
-            share -= min(share, sum(self.slow.values()))
-        share //= max(<Py_ssize_t>self.item_count - (len(self.slow) if self.slow else 0), 1)
-        for item in self.items[:self.item_count]:
-            if unlikely(self.is_planned) and item.shard == LOCAL:
-                continue                    # it has counted itself
-            nanoseconds = share if self.slow is None else self.slow.get(item.offset, share)
-            self.batches.record(session, item.header.id, self.request.data + item.offset,
-                                item.reply.data, item.reply.size, nanoseconds)
-        return 0
-
-    cdef int answer(self, Session session, uint64_t elapsed, size_t size) except -1:
-        """Count the request, and merge its replies of `size` bytes into one. O(bytes)"""
-        cdef Slice reply = self.participants[0].reply
-        cdef Participant *participant
-        cdef Item *item
-        cdef bint is_exec = self.policy == POLICY_EXEC
-        if unlikely(self.is_long) and self.error == OVERSIZE_ERROR:
-            self.error, self.is_oversize = None, True
-        if unlikely(self.error is not None):
-            if is_exec:
-                self.error = EXEC_ABORTED + self.error
-            else:
-                self.batches.counts.count_call(self.command, 0)
-            self.batches.counts.count_failure(self.command, self.error)
-        elif unlikely(self.is_long):
-            self.record(session, Slice(NULL, 0), elapsed)
-        elif is_merged(self.policy):
-            reply = Slice(<bytes>self.merged, len(<bytes>self.merged))
-            self.record(session, reply, elapsed)
-        elif self.policy == POLICY_SINGLE:
-            self.record_commands(session)
-        elif not is_exec:
-            for participant in self.participants[:self.count]:
-                if is_error(participant.reply) and not is_error(reply):
-                    reply = participant.reply
-            self.record(session, reply, elapsed)
-        elif not self.watch_failed:
-            if unlikely(self.is_planned):
-                self.merged = self.coordinator.planner.complete_block(
-                    &self.plan, session, self.request.data)
-                self.adopt_plan()
-                self.answer_time()
-            elif self.spreads.used:
-                self.merged = self.coordinator.spreader.merge(
-                    &self.spreads, self.items, &self.item_count, self.slow)
-            self.record_times(elapsed)      # its session has counted the call
-            self.record_commands(session)
-        if ring_at(&session.ring, self.sequence).muted:
-            return 0
-        if unlikely(self.is_oversize):
-            close_for_output(session)
-            return 0
-        cdef Output *output = session.output_for(self.sequence)
-        if unlikely(self.error is not None):
-            reply_error(&output.tail, self.error, len(self.error))
-        elif self.watch_failed:
-            reply_null_array(&output.tail, self.run.resp)
-        elif unlikely(self.is_long) and self.merged is not None:
-            (<LongReply>self.merged).move_to(output)
-        elif unlikely(self.is_long):
-            reply_header(&output.tail, c"*", self.total)
-            for participant in self.participants[:self.count]:
-                output_splice(output, &participant.output)
-        elif self.policy in (POLICY_SUCCEEDED, POLICY_SINGLE) or is_merged(self.policy) or (
-                not is_exec and is_error(reply)):
-            buffer_append(&output.tail, reply.data, reply.size)
-        elif self.policy == POLICY_SUM:
-            reply_integer(&output.tail, <int64_t>self.total)
-        elif self.policy == POLICY_STREAMS and self.total == 0:
-            reply_null_array(&output.tail, self.run.resp)
-        else:
-            if self.policy == POLICY_STREAMS:
-                reply_header(&output.tail, c"%" if self.run.resp == 3 else c"*", self.total)
-            else:
-                reply_header(&output.tail, c"*", self.item_count)
-            buffer_reserve(&output.tail, size)
-            for item in self.items[:self.item_count]:
-                buffer_append(&output.tail, item.reply.data, item.reply.size)
-        if size > BULK_BYTES_MIN:
-            output_seal(output)         # a block is not copied again, and is freed once sent
-        return 0
-
     cdef void retire(self) noexcept:
         """Return to the pool. Every run has been answered, so no stale reply can follow."""
         cdef Participant *participant
@@ -1252,6 +855,7 @@ cdef Coordination admit(Coordinator coordinator, Session session, uint8_t policy
         coordinator.idle = transaction = Coordination()
         transaction.coordinator = coordinator
         transaction.batches = coordinator.batches
+        transaction.planner, transaction.spreader = coordinator.planner, coordinator.spreader
         transaction.serial = COUNTER_START
         transaction.phase = PHASE_IDLE
         transaction.slot = coordinator.batches.take_slot()

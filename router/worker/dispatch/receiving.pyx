@@ -2,7 +2,7 @@
 
 import logging
 
-from router.worker.dispatch.coordinator import EnvelopeError
+from router.worker.dispatch.reply_merging import EnvelopeError
 from sessions.stats.disconnections import close_for_output
 
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uintptr_t

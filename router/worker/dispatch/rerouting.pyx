@@ -6,7 +6,7 @@ The worker then sends it alone. Confined scripts are never returned (confinement
 """
 
 from protocol.commands import F
-from router.worker.dispatch.coordinator import EnvelopeError
+from router.worker.dispatch.reply_merging import EnvelopeError
 
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 

@@ -1,7 +1,7 @@
 """The state that the parts of the dispatcher share, and appending runs to batches."""
 
 from protocol.commands import F
-from router.worker.dispatch.coordinator import EnvelopeError
+from router.worker.dispatch.reply_merging import EnvelopeError
 
 from libc.stdint cimport int32_t, uint16_t, uint32_t
 from libc.stdlib cimport calloc, free
