@@ -107,7 +107,7 @@ class Run:
 
         Return the primary's digests by key, as `digests` does. The clients must be paused.
         """
-        until(lambda: self.primary.ask("EXISTS", "jobs", "probes") == "0", what="jobs wait")
+        until(lambda: self.primary.ask("EXISTS", "probes") == "0", what="probes wait")
         offset = int(self.primary.info()["master_repl_offset"])
         for replica in self.replicas:
             until(lambda r=replica: int(r.info()["master_repl_offset"]) > offset)

@@ -10,7 +10,6 @@ from random import Random
 
 import pytest
 
-from tests.group.clients import Outcome, violations
 from tests.group.runs import STEPS, run
 
 SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_GROUP_SEEDS", "0,1,2,3,4,5,6,7").split(",")]
@@ -52,21 +51,3 @@ def test_min_sync_replicas_keeps_plain_writes(tmp_path):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_steps_lose_nothing(tmp_path, seed):
     run(tmp_path, seed, schedule(seed), MEGABYTES, is_sync=IS_SYNC)
-
-
-@pytest.mark.parametrize(
-    ("outcome", "lists", "may_lose", "problem"),
-    [
-        (Outcome.ACKNOWLEDGED, [[]], False, "lost"),
-        (Outcome.ACKNOWLEDGED, [[]], True, None),
-        (Outcome.CONFIRMED, [[]], True, "lost"),
-        (Outcome.CONFIRMED, [["1", "1"]], True, "twice"),
-        (Outcome.REFUSED, [["1"]], True, "refused"),
-        (Outcome.UNKNOWN, [["1"], []], True, "in part"),
-        (Outcome.UNKNOWN, [["1"], ["1"]], False, None),
-        (Outcome.UNKNOWN, [[], []], False, None),
-    ],
-)
-def test_the_ledger_reports_each_broken_promise(outcome, lists, may_lose, problem):
-    found = list(violations({"1": outcome}, lists, may_lose))
-    assert [problem in one for one in found] == [True] * bool(problem)

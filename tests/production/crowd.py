@@ -11,10 +11,13 @@ import threading
 import time
 from collections.abc import Iterator
 from random import Random
+from typing import NamedTuple
 
+from tests.checking.clients import Clients
+from tests.checking.workload import Workload
 from tests.production.dataset import ELEMENTS
 from tests.production.servers import PATIENCE_SECONDS, Production
-from tests.support.resp_client import ReplySplitter, encode
+from tests.support.resp_client import ReplySplitter, RespClient, encode
 from tests.swarm.clients import Command
 from tests.swarm.nodes import until
 from tests.swarm.values import read
@@ -131,8 +134,16 @@ class Client:
         assert b"pong" in reply, reply
 
 
+class Progress(NamedTuple):
+    """What the clients had been told at one moment."""
+
+    counts: list[int]  # each one's last acknowledged value of its counters
+    workload: Workload
+    time: float
+
+
 class Crowd:
-    """Thousands of clients, which run in one background thread during the `with` block."""
+    """Thousands of clients on one thread, and the checking workload, during the `with` block."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -148,13 +159,17 @@ class Crowd:
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         self._thread.start()
+        self._checking = Clients(lambda _: RespClient(self.port, timeout=PATIENCE_SECONDS))
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
         self.is_over = True
-        if kind is None:
-            self._thread.join()
-            self._check()
+        with self._checking:
+            if kind is None:
+                self._checking.await_writes()
+                self._checking.drain()
+                self._thread.join()
+                self._check()
 
     async def _run(self) -> None:
         await asyncio.gather(*(client.run() for client in self._clients))
@@ -193,20 +208,19 @@ class Crowd:
         longest, self._longest = self._longest, 0.0
         return longest
 
-    def counts(self) -> list[int]:
-        """Return, for each client, the last acknowledged value of the counters it increments."""
-        return [client.count for client in self._clients]
+    def counts(self) -> Progress:
+        counts = [client.count for client in self._clients]
+        return Progress(counts, self._checking.workload, time.monotonic())
 
 
-def check_and_remove_writes(node: Production, counts: list[int]) -> None:
-    """Check the counters of the simulated clients, then delete everything that they wrote.
-
-    `counts[n]` is the last value acknowledged to client n. Its two counters must be equal, and at
-    least that high.
-    """
+def check_and_remove_writes(node: Production, progress: Progress) -> None:
+    """Check that `node` has the clients' writes up to `progress`, then delete all of them."""
+    counts, workload, since = progress
     keys = [_keys(number) for number in range(CLIENTS + 10)]
     members = [left for left, _, _ in keys]
     with node.client(PATIENCE_SECONDS) as client:
+        workload.check(workload.read(client), since, is_copy=True)
+        read(client, [("DEL", *workload.keys)])
         pairs = read(client, [("MGET", left, right) for left, right, _ in keys[:CLIENTS]])
         for number, (count, (left, right)) in enumerate(zip(counts, pairs, strict=True)):
             assert count <= int(left or 0) == int(right or 0), (number, count, left, right)

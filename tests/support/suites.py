@@ -80,6 +80,7 @@ SAFETY = [
     ),
     *files("integration/replication", "after_faults hung_disk incomplete_aof other_settings"),
     *files("integration", "durable_pipelines"),
+    *files("checking", "faults"),
     *files("group", "group"),
     *files("property", "journal"),
     *files(
@@ -129,7 +130,7 @@ LONG = [
         """batch_traffic batching bundles complexity delegation exec fan_out held_keys hot_scripts
         isolation late_renewals moving one_clock order pubsub reduction regrouping replica
         replica_operands roles scripts shared_state simulation stream tracking transactions waiting
-        wakeup_order wakeups""",
+        wakeup_order wakeups withheld_messages""",
     ),
     "serializability/test_serializability.py::test_keys_in_slices_*",
     "serializability/test_serializability.py::test_nor_when_the_aof_*",

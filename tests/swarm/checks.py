@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 
+from tests.checking.ledger import Tokens
 from tests.support.resp_client import parse
 from tests.swarm.clients import Load
 from tests.swarm.indexes import DEFINITIONS, PREFIXES, check_indexes, field_names
-from tests.swarm.ledger import Tokens
 from tests.swarm.nodes import PROGRESS_SECONDS, Node
 from tests.swarm.topologies import Group
 from tests.swarm.values import read_tokens
@@ -41,7 +41,8 @@ def check_contents(group: Group, node: Node, prefix_from: float = math.inf) -> N
     print(f"checking {node.name}")
     with node.client(PROGRESS_SECONDS) as client:
         client.call("READONLY")
-        group.ledger.check(read, prefix_from, is_copy=node not in group.nodes)
+        data, is_copy = group.workload.read(client), node not in group.nodes
+        group.workload.check(data, prefix_from, is_copy=is_copy, read_tokens=read)
         if group.has_indexes:
             check_indexes(client)
 

@@ -11,21 +11,19 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 
+from tests.checking.ledger import Outcome, Write
+from tests.checking.workload import REFUSAL, WAIT_MS
 from tests.support.resp_client import RespClient
-from tests.swarm.ledger import Outcome, Write
 from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
 from tests.swarm.topologies import Group
 
 Command = Sequence[bytes | str | int]
-REFUSAL = re.compile(
-    rb"-(EXECABORT|LOADING|MISCONF|OOM|READONLY|MOVED|CLUSTERDOWN|TRYAGAIN|DAMAGED|STUCK|UNBLOCKED)"
-)
 REDIRECTION = re.compile(rb"-(READONLY|MOVED|DAMAGED)")
 MISSING = re.compile(
     rb"-.*(no such index|unknown index|index not found|doesn't exist|created at the root)",
     re.IGNORECASE,
 )
-WAIT_MS = 200
+LISTEN_SECONDS = 0.3
 BACKOFF_FACTOR = 4
 """A workload with `backs_off` extends its pause to about this many times its last latency."""
 BACKOFF_SECONDS_MAX = PROGRESS_SECONDS / 3
@@ -124,6 +122,21 @@ class Client:
         self._raise_errors(commands, replies)
         write.answer(Outcome.CONFIRMED if is_confirmed else Outcome.ACKNOWLEDGED)
         return replies[-1]
+
+    def exchange(self, *paths: str) -> None:
+        """Send a pipeline of the checking workload's requests for these commit paths."""
+        replicas = self.random.choice([0, len(self.group.replicas)])
+        if not self.group.workload.exchange(self.send, self.random, paths, replicas, depth=3):
+            raise RefusedError
+
+    def listen(self) -> None:
+        """Subscribe to the checking workload's messages for a moment."""
+        self.call(self.group.workload.subscription)
+        deadline = time.monotonic() + LISTEN_SECONDS
+        with contextlib.suppress(ConnectionError, TimeoutError):
+            while True:
+                self.group.workload.hear(self._connection.read_reply(deadline - time.monotonic()))
+        self.close()
 
     def _raise_errors(self, commands: Sequence[Command], replies: list[bytes]) -> None:
         errors = re.findall(rb"^-.*", b"".join(replies), re.MULTILINE)

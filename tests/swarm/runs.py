@@ -125,7 +125,7 @@ def _start_afresh(group: Group, load: Load) -> None:
     if group.primary.is_damaged:
         group.primary.insist("SHARDIS", "ACCEPT-LOSS")
     group.primary.insist("FLUSHALL")
-    group.ledger.writes.clear()
+    group.workload.forget()
     if group.has_indexes:
         create_indexes(group.primary)
 

@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterator
 from random import Random
 
+from tests.checking.ledger import Outcome
 from tests.support.backups import covered_second, following
 from tests.support.faulty_disk import HUNG_SECONDS, copy_live
 from tests.support.resp_client import encode
@@ -21,7 +22,6 @@ from tests.support.shardctl import shardctl
 from tests.swarm.checks import check_contents
 from tests.swarm.faults import STOP_SECONDS, fault
 from tests.swarm.features import aof, feature
-from tests.swarm.ledger import Outcome
 from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
 from tests.swarm.topologies import Group
 

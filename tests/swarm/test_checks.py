@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
+from tests.checking.ledger import Ledger, Outcome, Write
 from tests.swarm.checks import verify
 from tests.swarm.clients import Client, Load
 from tests.swarm.indexes import SCHEMAS, create_indexes
-from tests.swarm.ledger import Ledger, Outcome, Write
 from tests.swarm.topologies import Standalone
 from tests.swarm.workloads import WORKLOADS
 

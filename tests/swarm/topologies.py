@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from tests.checking.requests import ACCOUNTS
+from tests.checking.workload import Workload
 from tests.support.servers import free_ports
-from tests.swarm.ledger import Ledger
 from tests.swarm.nodes import Node, until
 
 if TYPE_CHECKING:
@@ -28,7 +29,8 @@ class Group(contextlib.ExitStack):
 
     def __init__(self, settings: dict[str, Any], random: Random, knobs: str = "") -> None:
         super().__init__()
-        self.ledger = Ledger()
+        self.workload = Workload(self.related_keys("account", ACCOUNTS))
+        self.ledger = self.workload.ledger
         self.has_indexes = False
         self.has_relays = False
         self.relayed = 0  # requests answered through a replica

@@ -18,7 +18,6 @@ from tests.swarm.values import DOCUMENT, FILTER, document_edits, filter_items, n
 
 Request = Callable[[Client], None]
 WORKLOADS: dict[str, Workload] = {}
-PUSH_TO_ALL = "for _, key in ipairs(KEYS) do redis.call('RPUSH', key, ARGV[1]) end "
 EDIT_ALL = """
 if redis.call('EXISTS', unpack(KEYS)) < #KEYS then return {err = "ERR a key doesn't exist"} end
 for _, key in ipairs(KEYS) do redis.call('JSON.ARRAPPEND', key, '$.log', cjson.encode(ARGV[2])) end
@@ -57,40 +56,24 @@ def writes(client: Client) -> None:
     client.write(write, ("RPUSH", key, write.token))
 
 
-@workload()
+@workload(clients=2, pause_seconds=0.15)
 def transactions(client: Client) -> None:
-    keys = some_keys(client, "multi", 3)
-    write = client.group.ledger.begin(*zip(keys))
-    client.write(write, ("MULTI",), *(("RPUSH", key, write.token) for key in keys), ("EXEC",))
+    client.exchange("bundle", "bundle", "two phases", "one shard", "read")
 
 
-@workload(pause_seconds=0.08)
+@workload(pause_seconds=0.15)
 def scripts(client: Client) -> None:
-    """Push onto several lists from a Lua script.
-
-    Some scripts also use an undeclared key or DBSIZE, so the server rolls them back and reruns
-    them.
-    """
-    *declared, other = some_keys(client, "script", 3)
-    ending, keys = client.random.choice(
-        [
-            ("return 1", declared),
-            ("return redis.call('RPUSH', ARGV[2], ARGV[1])", [*declared, other]),
-            ("return redis.call('DBSIZE')", declared),
-        ]
-    )
-    write = client.group.ledger.begin(*zip(keys))
-    client.write(write, ("EVAL", PUSH_TO_ALL + ending, 2, *declared, write.token, other))
+    client.exchange(*["batch", "batch", "pipelined calls"] * 3, "plan")
 
 
-@workload(clients=2, pause_seconds=0.08)
+@workload(clients=2, pause_seconds=0.15)
 def queue(client: Client) -> None:
-    pending, done = place = tuple(client.group.related_keys("queue", 2))
-    if client.random.random() < 0.5:
-        client.call(("BLMOVE", pending, done, "LEFT", "RIGHT", "0.1"))
-    else:
-        write = client.group.ledger.begin(place)
-        client.write(write, ("RPUSH", pending, write.token))
+    client.exchange("blocking", "bundle")
+
+
+@workload(pause_seconds=0.01)
+def subscribers(client: Client) -> None:
+    client.listen()
 
 
 @workload(pause_seconds=0.04)

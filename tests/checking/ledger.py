@@ -1,4 +1,4 @@
-"""Track the swarm test's writes, to check later that the servers applied them correctly.
+"""Track a test's writes, to check later that the servers applied them correctly.
 
 Each write adds a unique string, its token, to one or more keys, for example with RPUSH. The ledger
 records whether the write was acknowledged, refused or never answered. No write overwrites a token,
@@ -24,6 +24,8 @@ Tokens = dict[str, list[str]]
 class Outcome(enum.Enum):
     IN_DOUBT = "in doubt"
     REFUSED = "refused"
+    ABSENT = "absent at an earlier check"
+    OBSERVED = "seen without a reply"
     ACKNOWLEDGED = "acknowledged"
     CONFIRMED = "confirmed by WAIT"
 
@@ -35,6 +37,12 @@ class Write:
     outcome: Outcome = Outcome.IN_DOUBT
     sent: float = field(default_factory=time.monotonic)
     answered: float = math.inf
+    witness: str = ""  # who else has seen it first, and when
+    seen: float = math.inf
+
+    def observe(self, witness: str) -> None:
+        if not self.witness:
+            self.witness, self.seen = witness, time.monotonic()
 
     def answer(self, outcome: Outcome) -> None:
         self.outcome, self.answered = outcome, time.monotonic()
@@ -58,6 +66,11 @@ class Ledger:
         """
         self._failovers.append((since, time.monotonic()))
 
+    def may_lose(self, write: Write) -> bool:
+        return write.outcome is not Outcome.CONFIRMED and any(
+            start <= write.answered and write.sent <= end for start, end in self._failovers
+        )
+
     def check(
         self,
         read: Callable[[Tokens], Tokens],
@@ -76,6 +89,8 @@ class Ledger:
         """
         sent = defaultdict(list)
         for write in self.writes:
+            if write.witness and write.outcome is Outcome.IN_DOUBT:
+                write.outcome, write.answered = Outcome.OBSERVED, write.seen
             for key in itertools.chain(*write.places):
                 sent[key].append(write.token)
         found = {key: Counter(tokens) for key, tokens in read(sent).items()}
@@ -91,9 +106,10 @@ class Ledger:
                 # It is a gap only if a surviving write was sent after this one's reply.
                 problem = "gap in the history" if write.answered < newest else ""
             if problem:
-                problems.append(f"{problem}: {write.token} ({write.outcome.value}) {write.places}")
+                state = write.outcome.value + (write.witness and f"; witness: {write.witness}")
+                problems.append(f"{problem}: {write.token} ({state}) {write.places}")
             if not is_copy:
-                write.outcome = Outcome.CONFIRMED if counts[0] else Outcome.REFUSED
+                write.outcome = Outcome.CONFIRMED if counts[0] else Outcome.ABSENT
                 write.answered = min(write.answered, time.monotonic())
         if not is_copy:
             self._failovers.clear()
@@ -104,10 +120,9 @@ class Ledger:
             return "repeated"
         if len(set(counts)) > 1:
             return f"torn {counts}"
-        if counts[0]:
-            return "applied" if write.outcome is Outcome.REFUSED else ""
-        if write.outcome is Outcome.ACKNOWLEDGED:
-            spans = self._failovers
-            is_excused = any(start <= write.answered and write.sent <= end for start, end in spans)
-            return "" if is_excused else "lost"
-        return "lost" if write.outcome is Outcome.CONFIRMED else ""
+        if write.outcome is Outcome.REFUSED:
+            return "applied" if counts[0] or write.witness else ""
+        if write.outcome is Outcome.ABSENT:
+            return "applied" if counts[0] else ""
+        is_owed = write.outcome is not Outcome.IN_DOUBT and not self.may_lose(write)
+        return "lost" if is_owed and not counts[0] else ""
