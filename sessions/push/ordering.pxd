@@ -5,6 +5,9 @@ to forward (shards/lane/channels), and ends each batch of entries with that coun
 counter differs from the last value received, a batch is in flight. Its entries are newer than
 those already received from that shard, so everything up to that time can still be delivered.
 
+A shard withholds the messages of a transaction until that has committed everywhere. It sends a
+*hold* in their place, and later entries of all shards wait until it lifts that.
+
 The wait is bounded: by WAITING_BYTES_MAX here, and by a timer in sessions/push/subscriptions.
 """
 
@@ -15,6 +18,8 @@ from protocol.envelope cimport ForwardEntry
 
 cdef enum:
     FORWARD_SERIAL = 5      # an envelope.ForwardKind: ends a batch, and has the counter in `number`
+    FORWARD_HOLD = 6        # entries from this time on are withheld under `number`
+    FORWARD_LIFT = 7        # they have been sent
 
 cdef class MessageOrder:
     cdef object rounds                  # owns the counters
@@ -24,6 +29,7 @@ cdef class MessageOrder:
     cdef int64_t newest_ns[SHARDS_MAX]  # and the time of its newest entry
     cdef list waiting                   # (time, shard, arrival, entry with its body)
     cdef size_t waiting_bytes
+    cdef dict holds                     # (shard, number) -> time
     cdef uint64_t arrivals
     cdef int64_t delivered_ns           # entries up to this time have been handed out
 

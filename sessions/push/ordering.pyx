@@ -30,6 +30,7 @@ cdef class MessageOrder:
 
     def __cinit__(self):
         self.waiting = []
+        self.holds = {}
 
     def __len__(self):
         return len(self.waiting)
@@ -47,12 +48,14 @@ cdef class MessageOrder:
         if not 0 <= shard < <int32_t>SHARDS_MAX:
             raise ValueError(f"invalid shard index {shard}")
         self.shards = max(self.shards, shard + 1)
+        self.holds = {hold: time_ns for hold, time_ns in self.holds.items() if hold[0] != shard}
         if self.announced != NULL:
             self.received[shard] = <uint32_t>atomic_load(&self.announced[shard])
 
     def awaited(self):
-        """The shards that have a batch in flight. O(shards)"""
-        return [shard for shard in range(self.shards) if is_in_flight(self, shard)]
+        """The shards that have a batch in flight, or withhold one. O(shards + holds)"""
+        holders = {hold[0] for hold in self.holds}
+        return [one for one in range(self.shards) if is_in_flight(self, one) or one in holders]
 
     def confirm_last(self, int32_t shard, uint32_t number):
         """Confirm a subscription behind a dead shard's waiting entries; False if it has none.
@@ -89,6 +92,8 @@ cdef class MessageOrder:
             for shard in range(self.shards):
                 if is_in_flight(self, shard):
                     until_ns = min(until_ns, self.newest_ns[shard])
+            if self.holds:
+                until_ns = min(until_ns, <int64_t>min(self.holds.values()) - 1)
         if until_ns <= self.delivered_ns:
             return []
         ready.sort()

@@ -26,7 +26,7 @@ from protocol.slots cimport key_slot
 from sessions.buffers.output cimport Block, Output, block_new, output_append_block
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport STATE_CLOSED, Session, Subscribed
-from sessions.push.ordering cimport FORWARD_SERIAL, MessageOrder
+from sessions.push.ordering cimport FORWARD_HOLD, FORWARD_LIFT, FORWARD_SERIAL, MessageOrder
 from sessions.push.subscribers cimport Change, Subscribers, is_counted, update_mode
 
 cdef enum:
@@ -308,6 +308,10 @@ cdef class Subscriptions:
             data += sizeof(ForwardEntry)
             if entry.kind == FORWARD_SERIAL:
                 self.order.received[shard] = entry.number
+            elif entry.kind == FORWARD_HOLD:
+                self.order.holds.setdefault((shard, entry.number), entry.time_ns)
+            elif entry.kind == FORWARD_LIFT:
+                self.order.holds.pop((shard, entry.number), None)
             elif self.sorts or self.order.waiting:
                 self.order.add(shard, &entry, data)
             else:

@@ -52,6 +52,18 @@ def test_a_subscription_counts_from_the_arrival_of_its_pipeline(shardis, first, 
                 assert messages(subscriber, publisher, channel) == [b"after"]
 
 
+def test_a_late_subscription_gets_the_withheld_message_of_a_transaction(server_pool):
+    server = server_pool.get(Configuration(shards=3, workers=3, extra=("--appendonly", "yes")))
+    with server.client() as publisher:
+        for number in range(5 * ROUNDS):
+            channel = f"channel:{number}"
+            block = ("MULTI",), ("INCR", A), ("INCR", B), ("PUBLISH", channel, "after"), ("EXEC",)
+            with server.client() as subscriber:
+                subscriber.send(encode("GET", C) * (number % 2) + encode("SUBSCRIBE", channel))
+                publisher.pipeline(block)
+                assert messages(subscriber, publisher, channel) == [b"after"]
+
+
 EVENTS = "__keyspace@0__:k"
 OWN_MESSAGES = {
     "pattern": ("mine", b"PUBLISH mine x\r\nGET k\r\npSubscribe m?ne\r\n"),

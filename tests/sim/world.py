@@ -150,6 +150,7 @@ class SimShard:
                 gc.enable()
             if self.executor.bundles.skipped_rules is None:
                 self.executor.bundles.check()
+            self.executor.serving.withheld.check(self.executor.transactions)
             if self.executor.has_more:
                 self.wake()
 

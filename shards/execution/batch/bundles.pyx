@@ -211,6 +211,7 @@ cdef int execute(Bundle bundle, const RunHeader *run) except -1:
     parked.written = parked.locks.position
     answers.running = transaction.ticket
     answers.counted = 0
+    parked.serving.withheld.begin(parked.store, transaction.number)
     effects_begin(parked.store, member.database, NULL, 0, 0, transaction.number | (
         0 if is_skipped(bundles, "last-part") else BUNDLE_BIT))
     try:
@@ -221,6 +222,8 @@ cdef int execute(Bundle bundle, const RunHeader *run) except -1:
         effects_end(parked.store)
         answers.counted = 1
         answers.running = None
+    if not is_skipped(bundles, "withhold"):
+        parked.serving.withheld.end(transaction.id)
     if unlikely(has_notes(parked.serving)):
         transaction.notes = parked.serving.take_notes()
     transaction.committed = True

@@ -202,7 +202,7 @@ cdef class Executor:
         self.receive_deliveries()
         self.watches.forget_link(link)
         self.tracking.forget_link(link)
-        self.answers.channels.forget(link)
+        self.serving.withheld.forget(link)
         self._heard_from(link)
         return links
 
@@ -624,7 +624,7 @@ cdef class Executor:
                 (<dict>asked.setdefault(entry.kind, {}))[name] = None
             data += entry.length
         if asked:
-            channels.catch_up(link, header.number, asked, header.since_ns)
+            self.serving.withheld.catch_up(link, header.number, asked, header.since_ns)
         if header.number:
             channels.know(link, header.number)
         if unlikely(len(self.awaited) > 0):

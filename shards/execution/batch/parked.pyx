@@ -633,10 +633,12 @@ cdef int commit_undoable(ParkedRuns parks, Transaction transaction) except -1:
     """Commit what has run in undo mode."""
     transaction.committed = True
     note_write(parks)
+    parks.serving.withheld.begin(parks.store, transaction.number)
     if transaction.published is not None:
         parks.answers.channels.put(transaction.published)
     count_committed(parks, transaction)
-    return transaction.undo.forget(transaction.number)
+    transaction.undo.forget(transaction.number)
+    return parks.serving.withheld.end(transaction.id)
 
 
 cdef const char *share_of(ParkedRuns parks, ParkedRun commit) noexcept:
@@ -684,6 +686,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction,
     transaction.committed = True
     note_write(parks)
     prefetch_commands(parks.store, run.database, headers, run.commands, raw)
+    parks.serving.withheld.begin(parks.store, transaction.number)
     # One record, also if nothing changes: a log without it shows that the part never ran.
     effects_begin(parks.store, run.database, NULL, 0, 0, transaction.number)
     try:
@@ -696,6 +699,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction,
             raw += headers[i].length
     finally:
         effects_end(parks.store)
+    parks.serving.withheld.end(transaction.id)
     transaction.part = None
     transaction.from_others = None
     count_committed(parks, transaction)

@@ -33,6 +33,7 @@ from shards.execution.state.blocking cimport (
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.state.waiting cimport Transaction
+from shards.execution.state.withheld cimport Withheld
 
 cdef class Answerer:            # sends to workers: shards/execution/batch/answers
     # The reply of a worker's waiter, which may be empty; `ran`: bits of runner.Ran.
@@ -47,6 +48,7 @@ cdef class Serving:
     cdef Answerer answerer
     cdef Locks locks
     cdef dict transactions              # id -> Transaction whose locks were granted
+    cdef readonly Withheld withheld     # their messages
     cdef Call call                      # of the waiter that runs
     cdef Buffer reply
     cdef bint serves

@@ -139,6 +139,7 @@ cdef class Serving:
         self.table = &self.blocking.table
         self.locks = Locks(runner.keyspace)
         self.transactions = {}
+        self.withheld = Withheld(runner.context.channels)
         self.tickets = {}
         self.answered = []
         self.claim_waits = {}
@@ -709,6 +710,7 @@ cdef class Serving:
         cdef Key key
         if transaction.undo is not None:
             transaction.undo.put_back()
+        self.withheld.release(transaction.id)
         if transaction.for_others:
             transaction.delete_staging_keys(self.runner.context)
         if transaction.notes or transaction.claimed is not None:

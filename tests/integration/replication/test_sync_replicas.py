@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from protocol.errors import UNCONFIRMED
+from tests.support import processes
 from tests.support.patience import until
 from tests.support.replicas import OK, await_info, call, crash, follow, info, pid_of, running
 from tests.support.resp_client import bulk, encode
@@ -49,6 +50,30 @@ def reply_or_none(server, *args):
 
 def await_service(primary):
     until(lambda: all(call(primary, "SET", "probe", 1) == OK for _ in range(8)))
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["resumed", "killed"])
+def test_no_client_learns_of_a_transaction_that_a_stopped_shard_has_not_logged(is_killed):
+    with contextlib.ExitStack() as stack:
+        primary = stack.enter_context(running(*SYNC, "--appendonly", "yes"))
+        follow(replica := stack.enter_context(running(*SYNC, shards=1)), primary)
+        await_service(primary)
+        writer, reader, subscriber = (stack.enter_context(primary.client()) for _ in range(3))
+        subscriber.call("SUBSCRIBE", "orders")
+        with processes.stopped(pid := pid_of(primary, "shard1")):  # it has "a"
+            block = "MULTI", "SET b paid", "DECR a", "PUBLISH orders x", "EXEC", "PING"
+            writer.send(b"".join(encode(*line.split()) for line in block))
+            assert subscriber.is_quiet(1.5)
+            reader.send(encode("GET", "b"))
+            if is_killed:
+                stack.enter_context(stopped(replica))
+                os.kill(pid, signal.SIGKILL)
+        if is_killed:
+            assert subscriber.read_until_quiet(1.5) == b""
+            assert b"paid" not in reader.read_until_quiet(0.1)
+        else:
+            assert subscriber.read_reply().endswith(bulk(b"x"))
+            assert reader.read_reply() == bulk(b"paid")
 
 
 def test_replies_and_pushes_wait_for_the_replica_but_operators_do_not(pair):
