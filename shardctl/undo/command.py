@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -27,6 +27,11 @@ if TYPE_CHECKING:
     from shardctl.backup.point_in_time import Dataset
     from shardctl.undo.operation import Result
     from shardctl.undo.plan import Policy
+
+NO_RECEIPT: Final = (
+    "This run left no receipt, so another one would restore the same keys again, even deleted "
+    "ones. Limit it with --match."
+)
 
 
 @click.command()
@@ -281,6 +286,8 @@ def _restore(
             operation.run(client, result, defined)
     except (OSError, ServerError, KeyboardInterrupt):
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
+        if not result.receipt:
+            click.echo(NO_RECEIPT, err=True)
         raise
     return result
 
@@ -313,6 +320,8 @@ def _report(result: Result, as_json: bool) -> None:
             + "".join(f"{name} {count:,}, " for name, count in extra.items() if count)
             + f"skipped {result.expired:,} expired."
         )
+    if not result.receipt:
+        click.echo(NO_RECEIPT, err=True)
     problems = []
     if result.rejected:
         problems.append(f"Undo is incomplete: {result.rejected:,} rejected, listed above.")
@@ -408,7 +417,8 @@ def _index_differs(client: Client, create: list[str]) -> bool:
     options = [flag for flag, name in INDEX_FLAGS.items() if getattr(definition, name)]
     write(reply := Reply(), [describe_definition(definition), fields, options])
     (expected,) = ReplyReader(text_of, ValueError, 1 << 40, 8).feed(reply.take())
-    info = as_dict(client.call("FT.INFO", create[1]))
+    if not (info := as_dict(client.optional("FT.INFO", create[1]) or [])):
+        return False
     stopwords = {*map(bytes_of, info["stopwords_list"])} if "stopwords_list" in info else None
     if stopwords != (None if definition.stopwords is None else {*definition.stopwords}):
         return True

@@ -1,5 +1,5 @@
 -- Moves staged keys into their databases in one atomic step, resolves the conflicts, and
--- appends the receipt (receipts.py).
+-- appends the receipt (receipts.py) unless job.receipts is false.
 --
 -- ARGV[1] is the job in JSON, and ARGV[2] the prefix for values that lose a conflict. With further
 -- arguments, only the keys that they name move. Returns nil, with nothing changed, if there are
@@ -224,7 +224,7 @@ local function resolve(key, old, new, target)
 end
 
 for _, words in ipairs({{'MOVE', job.marker, 0}, {'UNLINK', job.marker}, {'EXISTS', job.marker},
-                        {'SCAN', 0}, {'APPEND', job.receipts, ''}}) do
+                        {'SCAN', 0}, job.receipts and {'APPEND', job.receipts, ''} or nil}) do
   if not redis.acl_check_cmd(unpack(words)) then
     return redis.error_reply('NOPERM undo needs the ' .. words[1] .. ' command')
   end
@@ -279,7 +279,10 @@ for _, pair in ipairs(job.pairs) do
       end
     end
   end
-  on(job.receipts_database, 'APPEND', job.receipts, pair.receipt .. table.concat(exceptions) .. '\n')
+  if job.receipts then
+    local line = pair.receipt .. table.concat(exceptions) .. '\n'
+    on(job.receipts_database, 'APPEND', job.receipts, line)
+  end
 end
 
 if not is_batch then on(first, 'HSET', job.marker, 'owner', job.token) end

@@ -5,12 +5,15 @@ from __future__ import annotations
 import contextlib
 from typing import Final, NamedTuple
 
+import click
+
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of
 from shardctl.common.client import Client
+from shardctl.common.escaping import printable
 from shardctl.common.status import parse_info
 from shardctl.migrate.search import definitions
-from shardctl.undo.plan import Transfer, UndoError, batched
+from shardctl.undo.plan import Transfer, batched
 from shards.keyspace.keyspace import Keyspace
 from shards.modules.search.index.documents import passes_filter, read_indexed
 from shards.modules.search.index.index import Index
@@ -45,7 +48,7 @@ def read_room(client: Client) -> Room:
 def index_bytes(
     client: Client, transfer: Transfer, new_indexes: list[list[str]], free_bytes: int
 ) -> int:
-    """Estimate by how much the server's search indexes will grow. Raises UndoError.
+    """Estimate by how much the server's search indexes will grow.
 
     Keys are indexed only after the commit, which is too late to refuse them, so they are indexed
     here first. `new_indexes` has the FT.CREATE commands that the undo adds, whose indexes will also
@@ -57,8 +60,10 @@ def index_bytes(
     commands = list(new_indexes)
     for name, command in definitions(client):
         if command is None:
-            raise UndoError(f"it needs FT.INFO to tell how much the index {name!r} will grow")
-        commands.append(command)
+            note = f"Warning: without FT.INFO, the growth of the index {name!r} is not counted."
+            click.echo(printable(note), err=True)
+        else:
+            commands.append(command)
     if not commands:
         return 0
     total, keyspace = 0, transfer.values.keyspace

@@ -35,6 +35,7 @@ class Result:
     merged: int = 0
     renamed: int = 0
     earlier: int = 0  # of `kept`: the keys that earlier runs have resolved
+    receipt: bool = True  # whether the user was allowed to leave one
     # The (database, key) of each key whose backup value was not restored, or only in part.
     conflicts: list[tuple[int, str]] = field(default_factory=list)
 
@@ -93,7 +94,7 @@ class Operation:
 
     def plan(self, client: Client, *, advance_counters: bool = False) -> None:
         policy, self._stored = self._policy, Receipts(client)
-        self._unwritten = [f"{one.id} forget" for one in self._receipts.values() if policy.again]
+        self._unwritten = []
         self.transfers = [Transfer(values, target) for values, target in self._targets]
         for one in self.transfers:
             if not staging.has_database(client, one.target):
@@ -104,8 +105,8 @@ class Operation:
                 one.renumber(ids)
                 self._unwritten.append(receipt.ids_line(ids))
             compare(client, one, policy)
-            if one.equal:
-                self._unwritten.append(receipt.keys_line(one.equal))
+            if present := one.equal + list(one.renamed.keys() - one.keys):
+                self._unwritten.append(receipt.keys_line(present))
         known = {each.counter for one in self.transfers for each in one.renumberings}
         for counter in set(policy.counters) - known:
             raise UndoError(f"the backup has no counter {text_of(counter)!r} such as 'jobs:id'")
@@ -152,7 +153,7 @@ class Operation:
                 f"Earlier runs have resolved {earlier:,} keys, which stay as they are now, even if "
                 "deleted. To restore them a second time, pass --again."
             )
-        yield f"The receipt goes to the key {self._stored.key} in database {self._stored.database}."
+        yield self._stored.describe()
         yield self._memory
         if self._why_unstaged or not staging.fits_one_commit(self.transfers, policy):
             yield GRADUAL.format(self._why_unstaged or BUSY)
@@ -195,6 +196,7 @@ class Operation:
         self.new_indexes = []  # they exist by now
         if self._policy.counters:  # from here on, the application's new IDs cannot collide
             self.plan(client, advance_counters=True)
+        result.receipt = self._stored.is_writable
         self._stored.add(client, self._unwritten + defined)
         for one in self.transfers:
             result.restored += len(one.keys) - sum(map(one.renamed.__contains__, one.keys))

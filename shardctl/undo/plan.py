@@ -63,7 +63,11 @@ class Transfer:
 
     def renumber(self, ids: Renumbering) -> None:
         """Use new IDs from now on, also for the keys that an earlier run gave their old ones."""
-        self.renumberings.append(ids)
+        others = [one for one in self.renumberings if one.counter != ids.counter]
+        is_repeated = len(others) < len(self.renumberings) or ids.counter in self.resolved
+        self.renumberings = [*others, ids]
+        if is_repeated:  # by --again, which leaves the keys of earlier runs resolved
+            return
         self.spent |= self.resolved & ids.collections
         self.resolved = {key for key in self.resolved - ids.collections if ids.name(key) == key}
 

@@ -6,12 +6,14 @@ unused database if there is one. Each of its lines is one of:
 
     ID keys POSITIONS PREFIX [-NAME | ~NAME]...   these keys are resolved, except the named ones
     ID ids COUNTER ISSUED                         --renumber found the counter at this value
-    ID forget                                     --again has voided the earlier lines
+    ID forget                                     0.6.0's --again has voided the earlier lines
     defined DIGEST                                an index, alias or library has been restored
 
 ID identifies a point in time, one of its databases, and the target database. POSITIONS index that
 database's sorted keys. NAME is a digest of a key's name on the server, which may start with the
 PREFIX of --rename-conflicts. A key with "-" was not written, and one with "~" was merged in part.
+
+Lines are only ever added. A run with --again ignores them, and leaves them valid for later runs.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from shardctl.backup.values import Values
 from shardctl.common.client import Client, checked
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.status import take_keyspace
+from shardctl.undo import needs
 from shardctl.undo.plan import Transfer, UndoError, batched
 from shardctl.undo.renumbering import Renumbering
 
@@ -101,10 +104,15 @@ class Receipts:
     """The key that holds a server's receipts. Methods may raise OSError, ServerError, UndoError."""
 
     def __init__(self, client: Client) -> None:
-        self.key = _local_key(client)
+        client.call("SELECT", "0")
+        self.is_readable = needs.permits(client, "STRLEN", KEY) and needs.permits(
+            client, "GET", KEY
+        )
+        self.key = _local_key(client) if self.is_readable else KEY
+        self.is_writable = self.is_readable and needs.permits(client, "APPEND", self.key, "")
         self.database: int | None = None
         self.lines: list[str] = []
-        for database in take_keyspace(client):
+        for database in take_keyspace(client) if self.is_readable else ():
             client.call("SELECT", str(database))
             if client.call("STRLEN", self.key) > RECEIPTS_BYTES_MAX:
                 raise UndoError(f"{self.key} in database {database} is too large. Delete it")
@@ -113,9 +121,18 @@ class Receipts:
                 self.lines += text.splitlines()
         client.call("SELECT", "0")
 
+    def describe(self) -> str:
+        if self.is_writable:
+            return f"The receipt goes to the key {self.key} in database {self.database}."
+        unread = "" if self.is_readable else ", nor see what earlier runs have restored"
+        return (
+            f"Warning: this run cannot leave a receipt{unread}. That takes GET, STRLEN and APPEND "
+            "on the keys shardctl:undo:*."
+        )
+
     def add(self, client: Client, lines: list[str]) -> None:
-        """Append `lines`. This changes the connection's database."""
-        if lines:
+        """Append `lines`, if the user may. This changes the connection's database."""
+        if lines and self.is_writable:
             client.call("SELECT", str(self.database))
             client.call("APPEND", self.key, "".join(f"{line}\n" for line in lines))
 

@@ -296,7 +296,7 @@ class Staging:
             "token": self._token,
             "mode": self._policy.mode,
             "pairs": [{"staging": at, "target": to, "receipt": line} for at, to, line in pairs],
-            "receipts": self._receipts.key,
+            "receipts": self._receipts.is_writable and self._receipts.key,
             "receipts_database": self._receipts.database,
             "moves": COMMIT_MOVES_MAX,
             "conflict_cost": CONFLICT_COST_IN_MOVES[self._policy.mode],

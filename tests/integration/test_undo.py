@@ -184,7 +184,8 @@ def test_conflicts_are_named_before_the_question_and_fail_the_command(scene):
         assert "renamed 1," in scene.undo("--rename-conflicts", "old:", *again)
     assert [scene.client.lrange(key, 0, -1) for key in ("old:queue", "queue")] == [[*"ab"], ["c"]]
     scene.send("RPUSH old:queue d")
-    assert "'old:queue' is taken" in scene.undo("--rename-conflicts", "old:", code=1)
+    assert "resolved 3 keys" in scene.undo("--rename-conflicts", "old:")
+    assert "'old:queue' is taken" in scene.undo("--rename-conflicts", "old:", "--again", code=1)
 
 
 @pytest.mark.parametrize(
@@ -794,3 +795,71 @@ def test_undo_works_without_a_disabled_command_or_names_it(tmp_path, command):
         output = scene.undo(code=4 * is_needed)
         assert (command in output) == (command not in ("KEYS", "MULTI"))
         assert scene.databases() == ({} if is_needed else {"db0": 2})
+
+
+@pytest.mark.parametrize("way", ["staged", "in place"])
+def test_a_run_with_again_leaves_finished_jobs_finished(scene, monkeypatch, way):
+    if way == "in place":
+        monkeypatch.setattr(staging, "spare_databases", lambda *_: [])
+    scene.flush_after("MSET one 1 done 1 changed 1")
+    scene.undo()
+    scene.send("DEL one done; INCR changed")
+    scene.undo("--again", "--match", "one", "--match", "changed", code=1)
+    assert scene.client.delete("one", "changed") == 2
+    assert "resolved 3 keys" in scene.undo()
+    assert scene.databases() == {}
+
+
+@pytest.mark.parametrize("was_renumbered", [False, True])
+def test_renumbering_one_job_again_leaves_the_others_finished(scene, was_renumbered):
+    renumber = "--merge", "--renumber", "q:id"
+    scene.flush_after("MSET q:id 3 q:1 a q:2 b q:3 c; RPUSH q:wait 1 2 3")
+    if was_renumbered:
+        scene.send("SET q:id 3")
+    scene.undo(*renumber * was_renumbered)
+    scene.client.delete(*(f"q:{id}" for id in scene.client.lpop("q:wait", 9)))
+    scene.undo(*renumber, "--again", "--match", "q:1")
+    assert scene.databases() == {"db0": 2}
+    scene.undo(*renumber)
+    assert scene.databases() == {"db0": 2}
+
+
+def test_a_conflict_whose_renamed_copy_exists_is_resolved(scene):
+    scene.flush_after("SET job 1")
+    scene.send("MSET job 2 old:job 1")
+    scene.undo("--rename-conflicts", "old:")
+    scene.send("DEL job old:job")
+    scene.undo()
+    assert scene.databases() == {}
+
+
+USER_OF_0_5 = (
+    "+role +info +time +select +eval +client|list +client|setname +wait +memory|usage +@keyspace "
+    "+@hash +@list ~app:* ~shardctl:undo:staging"
+)
+
+
+@pytest.mark.parametrize("multi", ["", "+@transaction"])
+@pytest.mark.parametrize(
+    ("rules", "reads", "writes"),
+    [
+        ("", False, False),
+        ("+@string +ft._list", False, False),
+        ("~*", False, False),
+        ("~* +get +strlen", True, False),
+        ("+@string %R~shardctl:undo:*", True, False),
+        ("+@string ~shardctl:undo:*", True, True),
+    ],
+)
+def test_a_user_needs_no_access_to_the_receipts(scene, multi, rules, reads, writes):
+    scene.flush_after("HSET app:job n 1; HSET app:done n 1; RPUSH app:queue a")
+    scene.undo("--match", "app:done")
+    scene.send("DEL app:done; RPUSH app:queue b; FT.CREATE i PREFIX 1 app: SCHEMA n NUMERIC")
+    scene.send(f"ACL SETUSER limited reset on >x {USER_OF_0_5} {rules} {multi}")
+    output = scene.undo("--merge", "--user", "limited", "-a", "x")
+    scene.send("ACL DELUSER limited")
+    assert scene.client.lrange("app:queue", 0, -1) == ["a", "b"]
+    assert scene.databases() == {"db0": 2 if reads else 3}
+    plan, _, report = output.partition("Write them")
+    assert ("nor see what earlier runs" in plan) != reads
+    assert ("cannot leave a receipt" in plan) == ("left no receipt" in report) != writes
