@@ -51,6 +51,8 @@ NO_CURSOR: Final = b"ERR Cursor not found"
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
 PENDING: Final = b"PENDING"
 """The subcommand of FT._RESTOREIFNX that names an added field whose build ran out of memory."""
+BUILT: Final = b"BUILT"
+"""The subcommand that gives how many of an index's fields have ever been complete, or `all`."""
 INDEX_STOPPED: Final = (
     b"OOM The index is incomplete, because its build ran out of memory. Raise maxmemory, or drop "
     b"the index and create a smaller one"

@@ -542,7 +542,8 @@ _Common = (
 
 # An index build has run out of memory. The router passes this to all shards, and then replies.
 class AbandonIndex(Op[Literal["abandon-index"]]):
-    builds: list[tuple[list[bytes], list[bytes]]]  # FT.CREATE, and the fields; [] means all
+    # FT.CREATE, the fields to give up ([] means all), and `Index.built_fields`
+    builds: list[tuple[list[bytes], list[bytes], int | None]]
     maxmemory: int
 
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from persistence.rdb.definitions import libraries_in, pack_search, search_commands
+from persistence.rdb.definitions import RESTORE, libraries_in, pack_search, search_commands
 from protocol.errors import CommandError
+from protocol.modules import BUILT, PENDING
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -26,6 +27,12 @@ def current_definitions(ctx: Context, *, with_hints: bool = False) -> list[bytes
     return [*ctx.scripts.functions.codes, *pack_search(commands)]
 
 
+def without_hints(definitions: list[bytes]) -> list[bytes]:
+    hints = [RESTORE, BUILT], [RESTORE, PENDING]
+    commands = [one for one in search_commands(definitions) if one[:2] not in hints]
+    return [*libraries_in(definitions), *pack_search(commands)]
+
+
 def restore_definitions(ctx: Context, definitions: list[bytes], policy: bytes) -> None:
     """Restore function libraries and search indexes under a FUNCTION RESTORE policy.
 
@@ -40,4 +47,5 @@ def restore_definitions(ctx: Context, definitions: list[bytes], policy: bytes) -
         from shards.modules.search.index.catalog import catalog_of
 
         catalog = catalog_of(ctx)
-        catalog.restore(commands if policy == b"FLUSH" else [*catalog.commands(), *commands])
+        kept = [] if policy == b"FLUSH" else catalog.commands() + catalog.hints()
+        catalog.restore(kept + commands)

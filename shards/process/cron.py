@@ -192,6 +192,10 @@ class Cron:
             pause = near if is_filling else 0.1
             self.loop.call_later(pause, self._keep_memory_limit)
 
+    def is_frozen(self) -> bool:
+        """Whether a pause, or a transaction that has locked the whole shard, forbids any change."""
+        return bool(self.paused or self.expire_from or self.executor.locks.has_whole)
+
     def _expire(self) -> None:
         """Run a step of active expiry: once per cron period, or faster while there is a backlog."""
         pause = 1 / max(1, self.settings.hz)
@@ -200,8 +204,7 @@ class Cron:
         # and their target keys may be about to expire.
         self.executor.receive_deliveries()
         self.scheduler.serve_more()
-        # Time is frozen while a transaction has locked the whole shard.
-        frozen = self.paused or self.expire_from or self.executor.locks.has_whole
+        frozen = self.is_frozen()
         if self.settings.active_expire and not frozen:
             budget = min(EXPIRE_STEP_SECONDS, pause * EXPIRE_SHARE)
             unfinished = self.keyspace.expired_time_cap_reached

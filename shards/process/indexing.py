@@ -24,6 +24,7 @@ GATHER_SECONDS: Final = 0.001
 EXPIRY_WAIT_SECONDS_MAX: Final = 1.0
 """The longest wait for the next key expiry. Expiry follows the wall clock, which may jump."""
 LOADING_SLICE_SECONDS: Final = 0.01
+FROZEN_RETRY_SECONDS: Final = 0.01
 IDLE_CHECK_SECONDS: Final = 0.25
 
 
@@ -47,21 +48,23 @@ class Indexing:
         """Called repeatedly on shard 0 while a TEMPORARY index has exceeded its idle time."""
         self.ask_router: Callable[[AbandonIndex], Awaitable[object]] = self.abandon
         """Must pass the message to every shard's `abandon`, and wait for them."""
+        self.is_frozen: Callable[[], bool] = lambda: False
+        """Must return True while background work may not write to the AOF."""
         self._sharing: asyncio.Task[None] | None = None
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:
         """Build the search indexes from the keys that were loaded at startup.
 
-        Return when the indexes are complete, or as soon as `waits()` is False. Any remaining work
-        is then done in the background.
+        Return when the indexes are complete, or as soon as `waits()` is False, or a build has to
+        evict keys. Any remaining work is then done in the background.
         """
         self._has_all_keys = True
         catalog, started = self._catalog, time.monotonic()
         if catalog is None or not catalog.indexes:
             return
         catalog.follower.rebuild()  # even where the AOF says SKIPINITIALSCAN
-        while waits():
+        while waits() and not catalog.needs_eviction():
             self._runner.refresh_time()
             catalog.run_slice(LOADING_SLICE_SECONDS)
             if all(catalog.progress(index) == 1 for index in catalog.indexes.values()):
@@ -131,12 +134,18 @@ class Indexing:
         has_more = catalog.run_slice(SLICE_SECONDS)
         self._runner.refresh_time()
         self._page.set_index_builds(self._shard, catalog.build_mask())
+        if not self.is_frozen():
+            catalog.first_builds.record()
+            if catalog.needs_eviction():  # a build that outran eviction could never be stopped
+                self._runner.memory_limit.keep()
         self._runner.memory_limit.publish()
         if catalog.idle_times and not self._checks_idle:
             self._check_idle()
         self._is_due = has_more
         if has_more:
             self._timer = self._loop.call_soon(self._run)
+        elif catalog.first_builds.unrecorded():
+            self._timer = self._loop.call_later(FROZEN_RETRY_SECONDS, self._run)
         elif (expiry_ms := catalog.next_work_ms) is not None:
             delay = min((expiry_ms + 1) / 1000 - time.time(), EXPIRY_WAIT_SECONDS_MAX)
             self._timer = self._loop.call_later(max(delay, GATHER_SECONDS), self._run)

@@ -23,7 +23,7 @@ from shards.durability.saving import Saving
 from shards.execution.call.runner import Runner
 from shards.execution.scripts.scripts import ShardScripts
 from shards.migration.moving import Moving
-from shards.modules.definitions import current_definitions, restore_definitions
+from shards.modules.definitions import current_definitions, restore_definitions, without_hints
 from shards.process.indexing import Indexing
 from shards.process.router_client import RouterClient
 
@@ -133,7 +133,8 @@ class Loader:
         the shard was joining.
         """
         definitions = await self.router.ask({"op": "libraries"})
-        return definitions is None or definitions == current_definitions(self.runner.context)
+        own = current_definitions(self.runner.context)
+        return definitions is None or without_hints(definitions) == own
 
     async def _publish_memory(self) -> None:
         """Publish memory use during the load, so that other shards count it towards maxmemory."""
@@ -189,7 +190,8 @@ class Loader:
         Theirs may be newer than those in this shard's snapshot.
         """
         definitions = await self.router.ask({"op": "libraries"})
-        if definitions is not None and definitions != current_definitions(self.runner.context):
+        own = current_definitions(self.runner.context, with_hints=True)
+        if definitions is not None and definitions != own:
             restore_definitions(self.runner.context, definitions, b"FLUSH")
 
     async def _load_log(self) -> None:

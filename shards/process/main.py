@@ -327,6 +327,7 @@ class ShardProcess:
         self.scripts.functions.limited = True
         self.appendonly.writer.report_error()
         self.cron.start()
+        self.indexing.is_frozen = self.cron.is_frozen
         self.indexing.start()
         self.links.await_members()
         self.router.notify({"op": "ready"})
@@ -392,7 +393,7 @@ class ShardProcess:
             case "sample":
                 return self.sampling.answer(message)
             case "libraries":
-                return current_definitions(self.runner.context)
+                return current_definitions(self.runner.context, with_hints=True)
             case "cached-scripts":
                 return self.runner.context.scripts.scripts.export(message["bytes"])
             case "cache-scripts":

@@ -1,4 +1,7 @@
-"""An index build stops at maxmemory, says so, and never answers from what it has built so far."""
+"""An index's first build stops at maxmemory, says so, and never answers from what it has so far.
+
+An index that was complete is rebuilt regardless.
+"""
 
 from __future__ import annotations
 
@@ -112,10 +115,7 @@ def test_the_other_fields_stay_usable_after_a_restart(server, preamble):
     if preamble:
         until(lambda: index_info(server, "docs")["Index Errors"][-1] != b"OK")
         run(server, f"CONFIG SET aof-use-rdb-preamble {preamble}")
-        assert call(server, "BGREWRITEAOF").startswith(b"+")
-        replicas.await_info(
-            server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0
-        )
+        rewrite_aof(server)
     restart(server)
     assert len(search(server, "@n:[0 inf]")) == DOCUMENTS
     assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
@@ -150,3 +150,92 @@ def test_a_restart_and_a_replica_still_load(server, own_server):
     replicas.follow(replica, server)
     until(lambda: not query(replica, "large").startswith(b"-LOADING"))
     assert len(search(replica, index="large")) == DOCUMENTS
+
+
+def rewrite_aof(server) -> None:
+    assert call(server, "BGREWRITEAOF").startswith(b"+")
+    replicas.await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+
+
+def crash(server) -> None:
+    replicas.crash(server, "shard0")
+    server.wait_until_loaded()
+
+
+@pytest.mark.parametrize("files", ["aof", "rdb"])
+def test_a_complete_index_is_rebuilt_far_above_maxmemory(own_server, files):
+    limit = "--maxmemory", "8mb"
+    options = ("--appendonly", "yes") if files == "aof" else ("--save", "3600 1")
+    server = own_server(shards=2, workers=1, extra=(*limit, *options, *replicas.PROMPT))
+    run(server, "FT.CREATE docs SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 1024 DISTANCE_METRIC L2")
+    with server.client(60) as client:
+        writes = (("HSET", f"doc:{n}", "v", b"A" * 4096) for n in range(1500))
+        client.pipeline([("MULTI",), *writes, ("EXEC",)])
+    assert len(search(server)) == 1500
+    until(lambda: used(server) > 11 << 20)
+    reload = "DEBUG LOADAOF" if files == "aof" else "DEBUG RELOAD"
+    for event in replicas.restart, crash, lambda _: run(server, reload):
+        event(server)
+        assert len(search(server)) == 1500
+    replica = own_server(shards=1, workers=1, extra=(*limit, "--replica-ignore-maxmemory", "no"))
+    replicas.follow(replica, server)
+    assert len(search(replica)) == 1500
+    replica.stop()
+    server.configuration = replace(server.configuration, shards=3)
+    replicas.restart(server)
+    assert len(search(server)) == 1500
+
+
+@pytest.mark.parametrize("change", [LARGE, ALTER], ids=["create", "alter"])
+def test_a_stopped_build_that_has_since_finished_is_rebuilt(server, change):
+    index, limit = change.split()[1], replicas.info(server, "memory")["maxmemory"]
+    run(server, change)
+    assert query(server, index, "@words:{w7x7}").startswith(STOPPED)
+    rewrite_aof(server)
+    run(server, "CONFIG SET maxmemory 0")
+    assert search(server, "@words:{w7x7}", index) == {b"doc:7"}
+    run(server, f"CONFIG SET maxmemory {limit}")
+    restart(server)
+    assert search(server, "@words:{w7x7}", index) == {b"doc:7"}
+
+
+def test_a_restart_gives_up_only_the_field_that_never_fitted(server):
+    run(server, "FT.ALTER docs SCHEMA ADD n AS m NUMERIC")
+    assert search(server, "@m:[7 7]") == {b"doc:7"}
+    run(server, ALTER)
+    assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
+    run(server, "CONFIG SET maxmemory 2mb")
+    restart(server)
+    assert search(server, "@m:[7 7]") == {b"doc:7"}
+    assert query(server, "docs", "@words:{w7x7}").startswith(STOPPED)
+
+
+@pytest.mark.parametrize("event", ["crash", "crash without aof", "restart during the build"])
+def test_a_first_build_stays_limited(server, event):
+    if event == "crash without aof":
+        run(server, "CONFIG SET appendonly no")
+        run(server, "SAVE")  # with several shards, the others must tell it about the build
+    run(server, LARGE)
+    if event == "restart during the build":
+        restart(server)
+    else:
+        assert query(server, "large").startswith(STOPPED)
+        if event == "crash without aof" and server.configuration.shards == 1:
+            run(server, "SAVE")
+        crash(server)
+    assert query(server, "large").startswith(STOPPED)
+    until(lambda: call(server, "SET", "a", 1) == OK)
+
+
+@pytest.mark.parametrize(("count", "size", "fits"), [(600, 100_000, True), (6000, 1, False)])
+def test_a_build_evicts_until_nothing_is_left(server, count, size, fits):
+    run(server, "CONFIG SET maxmemory 0 maxmemory-policy volatile-lru appendonly no")
+    with server.client(60) as client:
+        client.pipeline(("HSET", f"lasting:{n}", "n", n) for n in range(40_000))
+        client.pipeline(("SET", f"cached:{n}", b"x" * size, "EX", 9000) for n in range(count))
+    run(server, f"CONFIG SET maxmemory {used(server)}")
+    run(server, LARGE)
+    assert query(server, "large").startswith(STOPPED) != fits
+    assert not fits or len(search(server, index="large")) == DOCUMENTS
+    assert (0 < int(replicas.info(server, "stats")["evicted_keys"]) < count) == fits
+    until(lambda: call(server, "SET", "a", 1) == OK)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import CommandError
-from protocol.modules import PENDING
+from protocol.modules import BUILT, PENDING
 from protocol.reply import Reply
 from protocol.strategies import FanOut, Rounds
 from shards.commands.propagation import UNLINK_KEYS_MAX
@@ -175,9 +175,10 @@ def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     # The internal form `SKIPPED name reason` only records that an index could not be loaded.
     if ctx.replaying and args[1] == SKIPPED:
         return note(ctx, args[2], args[3])
-    if ctx.replaying and args[1] == PENDING:
+    if ctx.replaying and args[1] in (PENDING, BUILT):
         if ctx.search is not None:
-            ctx.search.note_pending(args[2], args[3])
+            apply = ctx.search.note_built if args[1] == BUILT else ctx.search.note_pending
+            apply(args[2], args[3])
         return None
     creation, *additions = restore_commands(args)
     if exists(ctx, creation[1]):

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
 HEADROOM_SHARE: Final = 0.02
 """A new build leaves this share of maxmemory free, so that writes succeed throughout."""
-REBUILD_EXCESS_SHARE: Final = 0.1
-"""A rebuild may pass maxmemory by this share, because its index may have only just fitted."""
 TRIVIAL_SHARE: Final = 0.005
 TRIVIAL_BYTES_MAX: Final = 1 << 20
 """Builds that together are below both sizes are never stopped, as that would free little."""
@@ -32,11 +30,11 @@ class BuildLimit:
     def is_exceeded(self, *, is_rebuild: bool) -> bool:
         """Whether memory is too short for a build to continue.
 
-        Memory that the eviction policy can free counts as available.
+        Only a first build is subject to maxmemory, and only once eviction cannot make room.
         """
-        limit, maximum = self._limit, self._limit.maximum
-        needed = maximum * (-REBUILD_EXCESS_SHARE if is_rebuild else HEADROOM_SHARE)
-        if maximum and limit.room() < needed and limit.room_after_eviction() < needed:
+        limit = self._limit
+        needed = limit.maximum * HEADROOM_SHARE
+        if not is_rebuild and needed and max(limit.room(), limit.room_after_eviction()) < needed:
             return True
         if abs(limit.search_bytes - self._read_at) >= READING_BYTES:
             if container.spare_memory() < 0:

@@ -14,6 +14,7 @@ from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, PENDING, field_bits
 from shards.lane.effects import TO_AOF
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.build_limit import BuildLimit
+from shards.modules.search.index.first_builds import FirstBuilds, is_first_build, record_of
 from shards.modules.search.index.follower import Follower
 from shards.modules.search.index.idle import IdleTimes
 from shards.modules.search.index.index import Index, Stop
@@ -66,7 +67,7 @@ class Catalog:
         self.on_stops: Callable[[AbandonIndex], object] = lambda _: self.stops_shared()
         """Must have all shards call `abandon` with the message, and then call `stops_shared`."""
         self._limit = BuildLimit(ctx)
-        self._requested: set[Index] = set()  # being built for a command, and not rebuilt
+        self.first_builds = FirstBuilds(ctx)
         self._stops = self._shared = 0  # builds stopped so far, and by the last `on_stops`
         self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
@@ -92,7 +93,7 @@ class Catalog:
         index.is_partial = has_keys and definition.skips_initial_scan
         if index in self.follower.building():
             self._mask |= index_bits(definition.name)
-            self._note_request(index)
+            self._note_request(index, 0)
         self._changed([index])
 
     def _new_index(self, definition: Definition) -> Index:
@@ -105,13 +106,14 @@ class Catalog:
     def alter(self, index: Index, definition: Definition, *, scans: bool) -> None:
         self.save_for_rollback()
         self.follower.apply_writes()
+        self._note_finished()
         added = {field.name for field in definition.fields} - index.fields.keys()
         keeps_documents = definition.filter_inputs == index.definition.filter_inputs
         index.extend(definition)
         if scans:
             index.pending |= added
             self.follower.rescan(index, is_backfill=keeps_documents and not index.is_partial)
-            self._note_request(index)
+            self._note_request(index, len(definition.fields) - len(added))
         index.is_partial = not (scans or index.is_abandoned)
         self._changed([index])
 
@@ -188,16 +190,22 @@ class Catalog:
         ]
 
     def hints(self) -> list[list[bytes]]:
-        """Return what a snapshot adds to `commands`: the fields that a rebuild gives up first.
+        """Return what a snapshot adds to `commands`: the builds that have not finished.
 
         Unlike the definitions, these may differ between shards.
         """
-        return [
-            [RESTORE, PENDING, name, field]
-            for name, index in self.indexes.items()
-            if index.stop is not None
-            for field in sorted(index.pending)
-        ]
+        hints = []
+        for name, index in self.indexes.items():
+            if index.recorded_fields is not None:
+                hints.append(record_of(index))
+            if index.recorded_fields is not None or index.stop is not None:
+                hints += ([RESTORE, PENDING, name, field] for field in sorted(index.pending))
+        return hints
+
+    def note_built(self, name: bytes, count: bytes) -> None:
+        """Apply a record of `FirstBuilds`."""
+        if (index := self.indexes.get(name)) is not None:
+            self.first_builds.load(index, count)
 
     def note_pending(self, name: bytes, field: bytes) -> None:
         """Apply one of the `hints` to an index that has yet to be built."""
@@ -220,7 +228,7 @@ class Catalog:
                         index = before.get(name)
                         if index is None or index.definition != definition:
                             index = self._new_index(definition)
-                        index.synonyms = Synonyms()
+                        index.synonyms, index.built_fields = Synonyms(), None
                         self.indexes[name] = index
                         self.skipped.pop(name, None)
                     case [b"FT._RESTOREIFNX", b"SKIPPED", name, reason]:
@@ -228,6 +236,8 @@ class Catalog:
                         log_skipped([b"FT.CREATE", name], CommandError(reason))
                     case [b"FT._RESTOREIFNX", b"PENDING", name, field]:
                         self.note_pending(name, field)
+                    case [b"FT._RESTOREIFNX", b"BUILT", name, count]:
+                        self.note_built(name, count)
                     case [b"FT.ALIASADD", _, name] | [b"FT.SYNUPDATE", name, *_] if (
                         name in self.skipped and name not in self.indexes
                     ):
@@ -262,6 +272,7 @@ class Catalog:
                 self._forget(index)
             self.indexes, self.aliases, self.skipped = saved
             restore_contents()
+            self.first_builds.indexes.update(self.indexes.values())
             self._mask_version = None
             self._changed(self.indexes.values())
 
@@ -271,7 +282,7 @@ class Catalog:
         self.follower.remove(index)
         self.idle_times.discard(index)
         self._working.discard(index)
-        self._requested.discard(index)
+        self.first_builds.indexes.discard(index)
         self._bytes -= self._sizes.pop(index, 0)
 
     def _changed(self, indexes: Collection[Index]) -> None:
@@ -289,9 +300,19 @@ class Catalog:
 
     # Builds that run out of memory
 
-    def _note_request(self, index: Index) -> None:
-        if self.has_all_keys():
-            self._requested.add(index)
+    def _note_request(self, index: Index, built_fields: int) -> None:
+        if not self._ctx.replaying or (self._ctx.keyspace.replica and self.has_all_keys()):
+            self.first_builds.begin(index, built_fields)
+
+    def _note_finished(self) -> None:
+        if self.first_builds.indexes and self.has_all_keys() and not self.follower.is_replaced:
+            self.first_builds.note_finished(self.follower.full_builds())
+
+    def needs_eviction(self) -> bool:
+        """Whether a first build is running above maxmemory."""
+        limit = self._ctx.runner.memory_limit
+        builds = self.follower.full_builds() if limit.maximum else ()
+        return any(map(is_first_build, builds)) and limit.room() < 0
 
     def finish_build(self, index: Index, seconds: float, *, needs_pending: bool) -> None:
         """Build what a query needs of an index, within `seconds`. Raises CommandError."""
@@ -312,13 +333,12 @@ class Catalog:
     def _oversized_build(self) -> Index | None:
         """Return the build to stop, if memory is short.
 
-        Tiny ones go last. Otherwise added fields go first, and then the newest index, because
-        the older ones are more likely in use.
+        First builds go before rebuilds. Within each kind, tiny ones go last. Otherwise added fields
+        go first, and then the newest index, because the older ones are more likely in use.
         """
         if self.follower.touched:
             self._count_memory(self.follower.touched)
         builds = self.follower.full_builds()
-        self._requested.intersection_update(builds)
         sizes = {
             index: sum(index.fields[name].memory() for name in index.pending)
             if is_backfill
@@ -326,14 +346,16 @@ class Catalog:
             for index, is_backfill in builds.items()
         }
         limit = self._limit
-        if limit.is_trivial(sum(sizes.values())) or not limit.is_exceeded(is_rebuild=False):
-            return None
-        candidates = builds if limit.is_exceeded(is_rebuild=True) else self._requested
-        return min(
-            (index for index in reversed(self.indexes.values()) if index in candidates),
-            key=lambda index: (limit.is_trivial(sizes[index]), not index.is_adding_fields),
-            default=None,
-        )
+        first = {index: size for index, size in sizes.items() if is_first_build(index)}
+        for some, is_rebuild in (first, False), (sizes, True):
+            if not limit.is_trivial(sum(some.values())) and limit.is_exceeded(
+                is_rebuild=is_rebuild
+            ):
+                return min(
+                    (index for index in reversed(self.indexes.values()) if index in some),
+                    key=lambda index: (limit.is_trivial(sizes[index]), not index.is_adding_fields),
+                )
+        return None
 
     def _stop_if_first(self, index: Index) -> bool:
         """Stop an oversized build and return True, unless another one has been stopped before.
@@ -359,7 +381,11 @@ class Catalog:
     def share_stops(self) -> None:
         """Have all shards free the builds that were stopped here. Scans pause until they have."""
         builds = [
-            (create_command(index.definition), [] if index.is_abandoned else sorted(index.pending))
+            (
+                create_command(index.definition),
+                [] if index.is_abandoned else sorted(index.pending),
+                index.built_fields,
+            )
             for index in self.indexes.values()
             if index.stop is not None
         ]
@@ -379,6 +405,8 @@ class Catalog:
 
     def _stop(self, index: Index, *, is_backfill: bool) -> None:
         limit = self._ctx.runner.memory_limit
+        # Replaying the AOF also leaves the fields of earlier, finished FT.ALTERs pending.
+        index.pending -= {one.name for one in index.definition.fields[: index.built_fields or 0]}
         progress = min(self.follower.progress(index), UNFINISHED)
         self.follower.stop_build(index, Stop(progress, limit.maximum, is_backfill))
         self._stops += 1
@@ -390,13 +418,15 @@ class Catalog:
         maximum = self._ctx.runner.memory_limit.maximum
         if self.follower.may_roll_back or maximum != message["maxmemory"]:
             return
-        for command, fields in message["builds"]:
+        for command, fields, built_fields in message["builds"]:
             index = self.indexes.get(command[1])
             if index is None or index.is_abandoned:
                 continue
             is_known = index.stop is not None and fields and index.pending.issuperset(fields)
             if not is_known and create_command(index.definition) == list(command):
                 index.pending.update(fields)
+                if built_fields is not None:
+                    self.first_builds.begin(index, built_fields)
                 self._stop(index, is_backfill=bool(fields))
 
     def resume_builds(self) -> None:
@@ -406,7 +436,6 @@ class Catalog:
             stop = index.stop
             if stop is not None and (maximum > stop.maxmemory or maximum == 0 < stop.maxmemory):
                 self.follower.rescan(index, is_backfill=stop.is_backfill)
-                self._note_request(index)
                 self._changed([index])
 
     def stopped(self) -> list[bytes]:
@@ -435,6 +464,7 @@ class Catalog:
                     self._working.remove(index)
         self._count_memory(touched)
         touched.clear()
+        self._note_finished()
         may_stop = not (self.follower.is_paused or self.follower.may_roll_back)
         if may_stop and (oversized := self._oversized_build()) is not None:
             self._stop_if_first(oversized)

@@ -68,6 +68,10 @@ class Index:
         """While this is set, the pending attributes are empty and ignore writes."""
         self.is_abandoned = False
         """Whether its whole build was stopped, so that it is empty and ignores writes."""
+        self.built_fields: int | None = None
+        """How many of the leading fields have ever been complete. None means all."""
+        self.recorded_fields: int | None = None
+        """`built_fields` as the AOF and snapshots have it."""
         self.clear()
 
     def clear(self) -> None:
@@ -120,7 +124,7 @@ class Index:
         """Return a function that restores the present schema, synonyms and failure counts."""
         definition, synonyms, length = self.definition, self.synonyms, len(self.synonyms)
         state = self.is_partial, set(self.pending), self.failures, dict(self.failed)
-        stop = self.stop, self.is_abandoned
+        stop = self.stop, self.is_abandoned, self.built_fields
 
         def restore() -> None:
             while len(self._columns) > len(definition.fields):
@@ -129,7 +133,7 @@ class Index:
             self.extend(definition)
             self.synonyms = synonyms.as_of(length)
             self.is_partial, self.pending, self.failures, self.failed = state
-            self.stop, self.is_abandoned = stop
+            self.stop, self.is_abandoned, self.built_fields = stop
 
         return restore
 
