@@ -16,7 +16,6 @@ cdef struct Offer:
     uint64_t threshold  # eviction score that its next victims reach
     double turnover     # fair-queueing clock: each eviction adds 1 / (its evictable keys)
     double finish       # the turnover after its next few evictions
-    uint64_t bytes      # estimated size of its evictable keys
 
 cdef class EvictionBoard:
     cdef char *base     # owned mapping: the version, then one cache line per shard

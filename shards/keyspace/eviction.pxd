@@ -58,7 +58,6 @@ cdef class Evictor:
     cdef bint is_last_try
 
     cdef uint64_t evictable_keys(self) noexcept
-    cdef double evictable_share(self) noexcept
     cdef void sample(self) noexcept
     cdef Evicted evict_one(self, uint64_t bar) noexcept
     cdef bint _take_best(self, uint64_t bar) noexcept

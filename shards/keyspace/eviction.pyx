@@ -62,10 +62,6 @@ cdef class Evictor:
         """The number of keys that the policy may evict. O(databases)"""
         return count_keys(self.store, self.expiring) if self.evicts else 0
 
-    cdef double evictable_share(self) noexcept:
-        """Their fraction of all keys. O(databases)"""
-        return <double>self.evictable_keys() / max(count_keys(self.store, False), <uint64_t>1)
-
     cdef void sample(self) noexcept:
         """Replace the candidates with a fresh sample, which updates `threshold`."""
         self.count = 0

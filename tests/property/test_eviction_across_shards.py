@@ -171,3 +171,16 @@ def test_the_offer_of_a_dead_shard_does_not_count():
     for number in range(3000):
         shards.write(0, b"new:%d" % number)
         assert shards.used() <= shards.maximum
+
+
+def test_a_shard_with_a_few_large_victims_among_lasting_keys_is_trusted_with_an_excess():
+    shards = Shards(2, b"volatile-ttl", 8 * MIB)
+    for number in range(5000):
+        shards.write(1, b"lasting:%d" % number, b"v")
+    for number in range(80):
+        shards.write(1, b"brief:%d" % number, VALUE * 100, START_MS + 10**6)
+    shards.running.remove(1)
+    for number in range(1000):
+        shards.write(0, b"long:%d" % number, expire_ms=START_MS + 10**9)
+    assert shards.limits[0].evictor.evicted == 0
+    shards.settle()

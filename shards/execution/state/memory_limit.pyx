@@ -78,6 +78,7 @@ cdef void read_peers(MemoryLimit limit) noexcept:
     cdef Peers peers = Peers(0, False, 0, 0, 0)
     cdef const int64_t *line
     cdef Offer offer
+    cdef uint64_t used
     cdef double leader = 0
     cdef int i
     limit.version = board_version(limit.board)
@@ -85,7 +86,8 @@ cdef void read_peers(MemoryLimit limit) noexcept:
         if i == limit.index:
             continue
         line = page_shard(limit.page, i)
-        peers.used += <uint64_t>atomic_load(line + <int>PROCESS_LIMITED_MEMORY)
+        used = <uint64_t>atomic_load(line + <int>PROCESS_LIMITED_MEMORY)
+        peers.used += used
         if atomic_load(line + <int>PROCESS_MEMORY_STATE) != MEMORY_EVICTS:
             continue
         offer = board_offer(limit.board, i)[0]
@@ -94,7 +96,7 @@ cdef void read_peers(MemoryLimit limit) noexcept:
             peers.threshold = offer.threshold
             peers.finish = offer.finish
         peers.can_evict = True
-        peers.evictable += offer.bytes
+        peers.evictable_max += used
         leader = max(leader, offer.turnover)
     limit.peers = peers
     # A shard owes nothing for the time in which it had no keys, or only more valuable ones.
@@ -110,12 +112,6 @@ cdef bint is_offer_stale(MemoryLimit limit, uint64_t keys) noexcept:
             or fabs(offer.finish - finish(limit, keys)) > LEAD_MIN / 4)
 
 
-cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
-    """An estimate, for a shard that has evictable keys."""
-    cdef int64_t data = keyspace_bytes(limit) - limit.transit - <int64_t>limit.empty_bytes
-    return <uint64_t>(max(data, 0) * limit.evictor.evictable_share())
-
-
 cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
     cdef Offer *offer = board_offer(limit.board, limit.index)
     limit.sampled_keys = keys
@@ -124,7 +120,6 @@ cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
     offer.threshold = limit.evictor.threshold
     offer.turnover = limit.turnover
     offer.finish = finish(limit, keys)
-    offer.bytes = evictable_bytes(limit)
 
 
 cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
@@ -158,9 +153,9 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
 
 
 cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
-    """Well within what the other shards can free, because they have writes of their own."""
+    """Well within what the evicting shards hold, because they have writes of their own."""
     return max(limit.maximum // ALLOWANCE,
-               min(limit.peers.evictable // 2, <uint64_t>ALLOWANCE_BYTES))
+               min(limit.peers.evictable_max // 2, <uint64_t>ALLOWANCE_BYTES))
 
 
 cdef bint may_defer(MemoryLimit limit) noexcept:
@@ -396,10 +391,13 @@ cdef class MemoryLimit:
         return bool(self.unfinished)
 
     def room_after_eviction(self):
-        """Bytes that would fit if all shards evicted what they can. May be negative."""
-        cdef int64_t room = <int64_t>self.peers.evictable - excess(self)
+        """An upper bound on the bytes that eviction can make fit. May be negative.
+
+        The size of the evictable keys is unknown, so a shard that has any might free everything.
+        """
+        cdef int64_t room = <int64_t>self.peers.evictable_max - excess(self)
         if self.evictor.evictable_keys():
-            room += <int64_t>evictable_bytes(self)
+            room += <int64_t>counted(self)
         if self.transit_depth:      # `excess` omits what the running transaction has allocated
             room -= self.transit + max(keyspace_bytes(self) - self.transit_base, 0)
         return room

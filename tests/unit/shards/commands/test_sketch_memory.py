@@ -76,3 +76,10 @@ def test_refused_growth_is_not_replayed(line):
     assert any(shard.call(f"{kind}.ADD", "k", n).startswith(b"-OOM") for n in range(200))
     assert b"-OOM" not in shard.call("SET", "other", 1)
     assert digest(replay(new_shard(), log.text)) == digest(shard)
+
+
+def test_a_few_large_expiring_keys_among_many_lasting_ones_are_room():
+    ask(shard := new_shard(), "SET", "cached", b"x" * (4 << 20), "EX", 1000)
+    ask(shard, "MSET", *range(2000))
+    assert limited(1, b"volatile-lru", shard).call("CF.RESERVE", "k", 8_000_000).startswith(b"-OOM")
+    assert shard.call("CF.RESERVE", "k", 4_000_000) == b"+OK\r\n"
