@@ -7,7 +7,6 @@ from libc.stdint cimport int64_t
 from libc.stdlib cimport qsort
 from libc.string cimport memset
 
-from actors.ipc.delegations cimport Delegations, delegations_in
 from actors.ipc.page cimport SHARDS_MAX, WORKERS_MAX, atomic_load, atomic_store
 from actors.ipc.rounds cimport Rounds, may_have_round
 
@@ -116,11 +115,9 @@ cdef class LiveCounts:
         """The same, or None if they may show half a transaction. O(that + shards * workers)"""
         cdef bytearray records = bytearray()
         cdef int64_t written[<int>SHARDS_MAX]
-        cdef int64_t settled, latest = 0, uncounted = 0
-        cdef const Delegations *moves = delegations_in(rounds.base, rounds.size)
+        cdef int64_t settled, latest = 0
         cdef int shard
         for shard in range(shards):
-            uncounted -= atomic_load(&moves.shards[shard].counted)
             written[shard] = atomic_load(&self.row(shard).written)
             latest = max(latest, written[shard])
         counts_fence()
@@ -134,8 +131,7 @@ cdef class LiveCounts:
         for shard in range(shards):
             if written[shard] != atomic_load(&self.row(shard).written):
                 return None
-            uncounted += atomic_load(&moves.shards[shard].offers)
-        return None if uncounted else records       # an element may be between two shards
+        return records
 
     def set_unconfirmed(self, int worker, int64_t since_ns):
         if not 0 <= worker < WORKERS_MAX:

@@ -85,21 +85,6 @@ def xblockgroup() -> None:
     # XCLAIM.
 
 
-@command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
-def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Prepare this shard to receive the element of a BLMOVE blocked on another shard. O(1)
-
-        SHARDIS.EXPECT transaction-id terms destination
-
-    `terms` describes the client and its command (the `Terms` struct in actors/ipc/delegations). The
-    key `destination` is not locked. The element is accepted only if that key is still a list, or
-    missing, when the element is ready.
-    """
-    _, id, terms, key = args
-    ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
-    reply.ok()
-
-
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Remove a blocked client from this shard's wait queues, unless it has data to read. O(keys)

@@ -107,7 +107,6 @@ class Cron:
         if self.expire_from and started >= self.expire_from:
             self.set_client_pause("", 0.0)
         self.executor.serving.blocking.rest()
-        self.executor.serving.delegates.rest()
         if self.executor.serving.claim_waits and not self.expire_from:
             self.executor.advance_clock()
             wake_claimers(self.runner.context, self.keyspace.now_ms)
@@ -200,9 +199,6 @@ class Cron:
         """Run a step of active expiry: once per cron period, or faster while there is a backlog."""
         pause = 1 / max(1, self.settings.hz)
         self.executor.advance_clock()
-        # Add the list elements that other shards have moved here. Their worker may have stopped,
-        # and their target keys may be about to expire.
-        self.executor.receive_deliveries()
         self.scheduler.serve_more()
         frozen = self.is_frozen()
         if self.settings.active_expire and not frozen:

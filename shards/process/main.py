@@ -298,7 +298,7 @@ class ShardProcess:
             self.port.clients.hold(self.held)
             self.port.connections.listen(self.boot.listeners)
         control = self.router.control = await ControlLink.connect(
-            self.boot.control, self._answer_outside, lambda: os._exit(1)
+            self.boot.control, self._on_control, lambda: os._exit(1)
         )
         control.before_send = self.census.publish
         disk = self.appendonly.files.disk
@@ -339,13 +339,6 @@ class ShardProcess:
     def _before_port_output(self) -> None:
         self.appendonly.log.settle_output()
         self.census.before_reply()
-
-    def _answer_outside(self, message: messages.ToChild) -> Any:
-        """Handle a control message that arrives while no script is running. Return the reply."""
-        # First push any element that a cross-shard BLMOVE or similar command has sent here. Its
-        # client may already have the reply, so the message must see the element in its new list.
-        self.executor.receive_deliveries()
-        return self._on_control(message)
 
     def _answer_inside(self, message: messages.ToChild) -> Any:
         """Handle a control message that arrives during a script, and return the reply.

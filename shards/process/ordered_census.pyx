@@ -6,7 +6,6 @@ from libc.stdint cimport int64_t, uint32_t
 from actors.ipc.live_counts cimport LiveCounts, counts_fence
 from actors.ipc.page cimport atomic_store
 from shards.execution.batch.executor cimport Executor
-from shards.execution.call.delegates cimport Delegates
 from shards.execution.state.locks cimport MODE_ALONE, MODE_CHANGES
 from shards.keyspace.census cimport Census
 
@@ -37,7 +36,6 @@ cdef class OrderedCensus(Census):
             atomic_store(&self.row.written, written)
             counts_fence()
         Census.publish(self)
-        (<Delegates>executor.serving.delegates).note_counted()
         if not has_writers(executor.locks.holding) and not has_writers(executor.locks.wanting):
             counts_fence()
             atomic_store(&self.row.settled, self.admitted[0])

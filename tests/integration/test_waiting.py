@@ -190,8 +190,7 @@ def test_a_target_that_is_loaded_as_a_string_leaves_the_element_in_the_source(
     server = server_pool.get(Configuration(shards=3, extra=("--auto-unite", "no")))
     with server.client() as mover, server.client() as pusher:
         pusher.call("FLUSHALL")
-        # Warm up, because the first BLMOVE is never delegated to a shard (see
-        # docs/internals/blocking.md).
+        # Warm up, so that the next BLMOVE blocks without locking its target.
         mover.call("BLMOVE", "b", "a", "LEFT", "LEFT", "0.001")
         for command in ("SET", "a", 1), ("SAVE",), ("DEL", "a"):
             pusher.call(*command)

@@ -1,8 +1,9 @@
-"""Tests delegation, a shortcut for blocking commands whose keys are on several shards.
+"""Tests delegation, a shortcut for blocking pops whose keys are on several shards.
 
 Suppose that a client is blocked in `BLPOP a b 0`, and another client pushes to `a`. Without
 delegation, the shard of `a` only reserves that key. The blocked client's worker must then lock both
-keys and pop the element. With delegation, the shard pops the element itself.
+keys and pop the element. With delegation, the shard pops the element itself. Moves are never
+delegated, but can fill the keys of a delegated pop.
 """
 
 from __future__ import annotations
@@ -26,12 +27,9 @@ SETTLE_US = 200_000  # ten times the longest network delay; `stop` lasts over tw
 
 
 def volatile_world(seed, options=CALM):
-    """Return a simulated server whose shards can complete a blocked BRPOPLPUSH without a worker.
-
-    This shortcut requires the AOF and keyspace events to be off, so both are turned off.
-    """
+    """Return a simulated server without the AOF and keyspace events."""
     world = calm_world(seed, replace(options, logged=False, may_order_events=False))
-    # Warm up: a worker delegates a move to a shard only if it has run such a command before.
+    # Warm up: a move blocks without locks only if its worker has run one on these shards before.
     for worker in range(len(world.workers)):
         for target in (B, C):
             Connection(world, 99, worker).send(("BRPOPLPUSH", A, target, "0.001"))
@@ -86,7 +84,7 @@ def assert_forgotten(world):
         assert len(shard.executor.serving.delegates) == shard.executor.serving.blocking.waiters == 0
 
 
-@pytest.mark.parametrize("wait", [POP, ("BLMPOP", 0, 3, C, A, B, "LEFT"), MOVE], ids=str)
+@pytest.mark.parametrize("wait", [POP, ("BLMPOP", 0, 3, C, A, B, "LEFT")], ids=str)
 def test_a_line_is_served_in_order_without_the_other_shard(wait):
     world = volatile_world(1)
     line = []
@@ -100,8 +98,6 @@ def test_a_line_is_served_in_order_without_the_other_shard(wait):
     assert [client.replies[-6:-2] for client in line] == [b"job0", b"job1", b"job2"]
     assert not reservations
     assert_forgotten(world)
-    moved = [item.value for item in direct(world, "LRANGE", B, 0, -1)]
-    assert moved == ([b"job2", b"job1", b"job0"] if wait is MOVE else [])
 
 
 def test_writes_to_other_keys_of_that_shard_do_not_matter():
@@ -158,16 +154,16 @@ def test_an_earlier_key_wins_for_the_client_behind_a_paused_one():
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_an_earlier_key_wins_although_its_element_is_still_being_delivered(seed):
+def test_an_earlier_key_wins_although_its_element_is_still_being_moved(seed):
     world = volatile_world(seed)
     (mover,) = together(world, MOVE)
     (client,) = together(world, ("BLPOP", B, C, 0))
     stop(world, shard_of(world, B))
     Connection(world, 9).send(("RPUSH", A, "urgent"))
     run_for(world, SETTLE_US)
-    assert b"urgent" in mover.replies
     Connection(world, 8).send(("RPUSH", C, "later"))
     assert_forgotten(world)
+    assert b"urgent" in mover.replies
     assert b"urgent" in client.replies
     assert direct(world, "LLEN", C) == b"1"
 
@@ -190,7 +186,7 @@ def test_an_earlier_key_wins_although_a_move_within_its_shard_has_filled_it():
     assert b"urgent" in second.replies
 
 
-def test_nothing_is_delivered_to_a_shard_that_is_known_to_be_dead():
+def test_nothing_is_moved_to_a_shard_that_is_known_to_be_dead():
     world = volatile_world(1)
     (mover,) = together(world, MOVE)
     target = shard_of(world, B)
@@ -205,21 +201,9 @@ def test_nothing_is_delivered_to_a_shard_that_is_known_to_be_dead():
     assert (mover.replies, direct(world, "LLEN", B)) == (b"$3\r\njob\r\n", b"1")
 
 
-def test_a_late_delivery_expires_with_its_target():
+def test_a_timeout_that_comes_too_late_loses_no_element():
     world = volatile_world(1)
-    together(world, ("RPUSH", B, "old"))
-    (mover,) = together(world, MOVE)
-    direct(world, "PEXPIRE", B, 100)
-    stop(world, shard_of(world, B))
-    Connection(world, 9).send(PUSH)
-    assert_forgotten(world)
-    assert (mover.replies, direct(world, "EXISTS", B)) == (b"$3\r\njob\r\n", b"0")
-
-
-@pytest.mark.parametrize("wait", [POP, MOVE], ids=str)
-def test_a_timeout_that_comes_too_late_loses_no_element(wait):
-    world = volatile_world(1)
-    client = Connection(world, 1).send((*wait[:-1], "0.5"))
+    client = Connection(world, 1).send((*POP[:-1], "0.5"))
     run_for(world, SETTLE_US)
     blocked = world.workers[0].host.blocked
     stop(world, world.workers[0])
@@ -244,37 +228,29 @@ def test_nothing_is_taken_for_a_client_that_has_timed_out(wait):
     assert (client.replies, direct(world, "LLEN", A)) == (b"*-1\r\n", b"1")
 
 
-def test_a_move_is_complete_although_its_worker_dies():
+def test_the_element_stays_in_the_source_if_the_movers_worker_dies():
     world = volatile_world(1)
     together(world, MOVE)
     stop(world, world.workers[0])
     Connection(world, 9, worker=1).send(PUSH)
     run_for(world, SETTLE_US)
-    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"0", b"0")
+    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"1", b"0")
     world.random.choice = lambda _: world.workers[0]
     world.kill_worker()
     del world.random.choice
     assert_forgotten(world)
-    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"0", b"1")
+    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"1", b"0")
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_snapshot_has_a_moved_element_once(seed):
-    world = volatile_world(seed)
-    for _ in range(2):
-        together(world, MOVE)
-    stop(world, world.workers[0])
-    Connection(world, 9, worker=1).send(PUSH)
+def test_a_move_is_not_answered_while_its_target_can_still_lose_it():
+    world = volatile_world(1)
+    (mover,) = together(world, MOVE)
+    stop(world, shard_of(world, B))
+    Connection(world, 9).send(PUSH)
     run_for(world, SETTLE_US)
-    target = shard_of(world, B).executor
-    ticket = target.lock_reads(None)
-    assert (ticket.granted, direct(world, "LLEN", B)) == (True, b"1")
-    Connection(world, 8, worker=1).send(PUSH)
-    run_for(world, SETTLE_US)
-    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"1", b"1")
-    target.unlock(ticket)
+    assert (mover.replies, direct(world, "LLEN", A)) == (b"", b"1")
     assert_forgotten(world)
-    assert direct(world, "LLEN", B) == b"2"
+    assert (mover.replies, direct(world, "LLEN", B)) == (b"$3\r\njob\r\n", b"1")
 
 
 @pytest.mark.parametrize("before", [[], [("RPUSH", B, "old")]], ids=["absent", "list"])
@@ -299,18 +275,12 @@ def test_a_target_that_changes_its_type_leaves_the_element_in_the_source(before,
     assert direct(world, "LLEN", A) == b"1"
 
 
-@pytest.mark.parametrize(
-    "why", ["large element", "full outbox", "no cell", "logged", "restarted target"]
-)
-def test_a_move_that_cannot_be_delivered_takes_locks(why):
+@pytest.mark.parametrize("why", ["large element", "many clients", "logged", "restarted target"])
+def test_a_move_takes_locks(why):
     world = volatile_world(1, replace(CALM, workers=1))
     host = world.workers[0].host
     host.coordinator.logged = why == "logged"
-    count = 40 if why == "full outbox" else 1
-    if why == "no cell":
-        host.blocked.cells.count_max = 1
-        Connection(world, 77).send(("BLPOP", C, D, "0.5"))
-        run_for(world, SETTLE_US)
+    count = 40 if why == "many clients" else 1
     clients = [Connection(world, number + 1).send(MOVE) for number in range(count)]
     rest(world)
     if why == "restarted target":
@@ -327,7 +297,7 @@ def test_a_move_that_cannot_be_delivered_takes_locks(why):
     assert direct(world, "LLEN", B) == b"%d" % count
 
 
-def test_a_delivery_wakes_a_client_that_is_blocked_on_the_target_at_once():
+def test_a_move_wakes_a_client_that_is_blocked_on_the_target_at_once():
     world = volatile_world(1)
     together(world, MOVE)
     (last,) = together(world, ("BLPOP", B, 0))
@@ -383,7 +353,8 @@ def test_a_job_that_moves_in_a_ring_is_never_lost_or_seen_twice(options):
 
     each_seed(24, run)
     run(39)  # after a worker's death, a reader waits behind a transaction with a later position
-    assert 0 < paths["reservations"] < paths["moves"]
+    assert paths["reservations"] > 0
+    assert paths["moves"] > 0
 
 
 class Model:
@@ -411,7 +382,7 @@ class Model:
 
 
 @pytest.mark.parametrize("cells", [2, 100])
-def test_cells_and_deliveries_follow_the_model(cells):
+def test_pops_and_moves_follow_the_model(cells):
     keys = [A, B, C, D, E]
     paths = Counter()
 

@@ -169,7 +169,6 @@ class SimShard:
     def expire_keys(self) -> None:
         """Run one cycle of active expiry, as the shard's cron does."""
         self.executor.advance_clock()
-        self.executor.receive_deliveries()
         if not self.executor.locks.has_whole:
             self.executor.use_expiry_time()
             self.keyspace.active_expire(0, 1)

@@ -21,9 +21,7 @@ cdef class Cells:
     cdef WorkerRow *row(self) noexcept
     # The index of a free cell; -1 if there is none.
     cdef int allocate(self) except -2
-    # Give the cell a new tag, which is returned. It opens after so many confirmations.
-    cdef int64_t arm(self, int index, int confirmations, shards) except -1
-    # Whether a shard should hear of a delivery now, rather than with its next message.
-    cdef bint has_listeners(self, int shard) noexcept
+    # Give the cell a new tag, which is returned.
+    cdef int64_t arm(self, int index, shards) except -1
     # `shards` have yet to forget the command.
     cdef int release(self, int index, id, list shards) except -1

@@ -4,9 +4,10 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from actors.ipc.delegations cimport (
-    CELL_CLOSED, CELL_TAKEN, CELLS_MAX, Delegations, WorkerRow, delegations_in, shared_store,
+    CELL_ARMED, CELL_CLOSED, CELL_TAKEN, CELLS_MAX, Delegations, WorkerRow, delegations_in,
+    shared_store,
 )
-from actors.ipc.page cimport atomic_add, atomic_load
+from actors.ipc.page cimport atomic_add
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 
 STALE_SECONDS = 0.005
@@ -45,16 +46,13 @@ cdef class Cells:
         self.count += 1
         return self.count - 1
 
-    cdef int64_t arm(self, int index, int confirmations, shards) except -1:
+    cdef int64_t arm(self, int index, shards) except -1:
         cdef WorkerRow *row = self.row()
         row.last_tag += 1
-        shared_store(&row.cells[index], row.last_tag << 16 | confirmations)
+        shared_store(&row.cells[index], row.last_tag << 16 | CELL_ARMED)
         for shard in shards if self.stale else ():
             self.stale.pop((index, shard), None)
         return row.last_tag
-
-    cdef bint has_listeners(self, int shard) noexcept:
-        return atomic_load(&shared_of(self.dispatcher).shards[shard].has_listeners) != 0
 
     cdef int release(self, int index, id, list shards) except -1:
         shared_store(&self.row().cells[index], 0)
@@ -90,7 +88,7 @@ cdef class Cells:
                 assert tag == state == 0
             else:
                 assert 0 < tag <= row.last_tag and tag not in tags
-                assert state <= 2 or state == <int>CELL_CLOSED or state >= <int>CELL_TAKEN
+                assert state == <int>CELL_CLOSED or not <int>CELL_ARMED < state < <int>CELL_TAKEN
                 tags.add(tag)
         assert all([0 <= key[0] < self.count for key in self.stale])
         assert self.has_timer or not self.stale

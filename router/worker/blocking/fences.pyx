@@ -45,14 +45,14 @@ cdef class Fences
 
 
 cdef bint is_idle(WorkerDispatcher worker, int shard) except -1:
-    """Whether a shard has completed all its rounds and deliveries, and their wake-ups."""
+    """Whether a shard has completed all its rounds and their wake-ups."""
     cdef Rounds rounds = worker.sequencer
     cdef const ShardRow *row = &delegations_in(rounds.base, rounds.size).shards[shard]
-    cdef int64_t settled = shared_load(&row.settled), offers = shared_load(&row.settled_offers)
+    cdef int64_t settled = shared_load(&row.settled)
     for index in rounds.workers():
         if may_have_round(rounds, shard, index, settled):
             return False
-    return worker.coordinator.orders_all and shared_load(&row.offers) == offers
+    return worker.coordinator.orders_all
 
 
 @cython.final
@@ -171,11 +171,11 @@ cdef class Fences:
         set_source(move_targets(self.dispatcher), self.dispatcher.outbox.worker, target, entry)
         return 0
 
-    def end_move(self, int source, int target, bint was_delegated):
+    def end_move(self, int source, int target):
         """A move has taken an element. It stays published while it may be waking other clients."""
         cdef const MoveTargets *targets = move_targets(self.dispatcher)
         if not targets.roles[target] and targets.roles[source] < ROLE_LINK:
-            if was_delegated or not feeds_own_shard(targets, source):
+            if not feeds_own_shard(targets, source):
                 return self.count_move(source, target, -1)
             self.count_target(source, target, -1)
             target = NO_TARGET  # local moves may still be waiting for its source to be unlocked

@@ -42,7 +42,6 @@ cdef class Request(Transaction):
     cdef Cells cells
     cdef int cell               # of its delegation; or -1
     cdef int64_t tag            # in that cell
-    cdef int32_t target_shard   # that expects the element of a delegated move; or -1
 
     # Raises CommandError if the arguments are invalid.
     cdef int parse(self) except -1

@@ -11,7 +11,9 @@ from libc.stdint cimport int32_t, int64_t, uint16_t
 from libc.stdlib cimport strtoll
 from libc.string cimport strchr
 
-from actors.ipc.delegations cimport CELL_TAKEN, CELLS_MAX, Terms, cell_close, cell_confirm
+from actors.ipc.delegations cimport (
+    CELL_ARMED, CELL_OPEN, CELL_TAKEN, CELLS_MAX, Terms, cell_change, cell_close,
+)
 from actors.ipc.departures cimport has_departed
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
@@ -43,7 +45,7 @@ cdef list RESUME = [b"SHARDIS.TURN", b"RESUME"]
 cdef class Request(Transaction):
     def __cinit__(self):
         self.shards = []
-        self.woken_by = self.cell = self.target_shard = -1
+        self.woken_by = self.cell = -1
 
     cdef int parse(self) except -1:
         cdef Py_ssize_t at = 1
@@ -93,25 +95,18 @@ cdef class Request(Transaction):
     # Delegation
 
     cdef bytes delegate(self, shards):
-        cdef bint moves = self.strategy == CROSS_MOVE
         if not may_delegate(self):
             return b""
         if self.cell < 0:
             self.cell = self.cells.allocate()
             if self.cell < 0:
                 return b""
-        if moves:
-            self.target_shard = self.shard_of(self.keys[1])
-            shards = [*shards, self.target_shard]
-        self.tag = self.cells.arm(self.cell, 2 if moves else 1, shards)
-        cdef bytes terms = terms_of(self)
-        if moves:
-            announce_move(self, terms)
-        return terms
+        self.tag = self.cells.arm(self.cell, shards)
+        return terms_of(self)
 
     cdef void open_delegation(self) noexcept:
         if self.cell >= 0:
-            cell_confirm(&self.cells.row().cells[self.cell], self.tag)
+            cell_change(&self.cells.row().cells[self.cell], self.tag, CELL_ARMED, CELL_OPEN)
 
     cdef int32_t revoke(self) noexcept:
         cdef int state = 0
@@ -120,13 +115,9 @@ cdef class Request(Transaction):
         return state - CELL_TAKEN if state >= CELL_TAKEN else -1
 
     cdef int end_delegation(self, list stale) except -1:
-        if self.target_shard >= 0 and self.cells.has_listeners(self.target_shard):
-            self.dispatcher.send_turn(self.target_shard, self.id, True)
-        elif self.target_shard >= 0:
-            stale = [*stale, self.target_shard]
         if self.cell >= 0:
             self.cells.release(self.cell, self.id, stale)
-        self.cell = self.target_shard = -1
+        self.cell = -1
         return 0
 
     # Places in the wait queues
@@ -189,13 +180,12 @@ cdef class Request(Transaction):
 
 cdef bint may_delegate(Request request) except -1:
     cdef size_t size = 0
-    if not request.dispatcher.coordinator.orders_all or len(request.keys) > DELEGATED_KEYS_MAX:
+    if (request.strategy == CROSS_MOVE or not request.dispatcher.coordinator.orders_all
+            or len(request.keys) > DELEGATED_KEYS_MAX):
         return False
     for arg in request.args:
         size += len(<bytes>arg)
-    return not exceeds(size, DELEGATED_BYTES_MAX) and (request.strategy != CROSS_MOVE or (
-        request.dispatcher.coordinator.is_volatile()
-        and request.shard_of(request.keys[0]) != request.shard_of(request.keys[1])))
+    return not exceeds(size, DELEGATED_BYTES_MAX)
 
 
 cdef bytes terms_of(Request request):
@@ -204,10 +194,8 @@ cdef bytes terms_of(Request request):
     cdef Terms terms = Terms(
         tag=request.tag, client_id=request.caller.client,
         cell=request.dispatcher.outbox.worker * CELLS_MAX + request.cell, user=request.caller.user,
-        target_epoch=0, command_id=request.command.id, flags=request.caller.flags,
+        command_id=request.command.id, flags=request.caller.flags,
         keys_at=request.keys_at, key_count=len(request.keys), resp=request.caller.resp)
-    if request.target_shard >= 0:
-        terms.target_epoch = request.dispatcher.shards[request.target_shard].epoch
     scratch.used = 0
     buffer_append(&scratch, &terms, sizeof(terms))
     for key in request.keys:
@@ -217,20 +205,6 @@ cdef bytes terms_of(Request request):
     for arg in request.args:
         reply_bulk(&scratch, arg, len(arg))
     return scratch.data[:scratch.used]
-
-
-cdef int announce_move(Request request, bytes terms) except -1:
-    """Ask the target's shard to confirm the delegation. Nobody waits for its answer."""
-    cdef Transaction notice = Transaction.__new__(Transaction)
-    notice.pool, notice.dispatcher = request.pool, request.dispatcher
-    cdef Session session = notice.participant(request.target_shard).session
-    session.database, session.transaction, session.tracks = request.caller.database, None, False
-    command = [b"SHARDIS.EXPECT", b"%d" % request.id, terms, request.keys[1]]
-    request.dispatcher._append_queue(
-        session, request.target_shard, add_command(None, request.dispatcher.table, command, 0),
-        RUN_REPLY_OFF, 1)
-    notice.is_released = True       # it has only lent its session, and holds no lock
-    return notice.release()
 
 
 # Steps of an attempt. These generators yield until the shards have answered.

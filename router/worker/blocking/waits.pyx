@@ -73,7 +73,6 @@ cdef class Wait(Request):
     cdef bint is_counted        # towards ATTEMPTS_MAX
     cdef bint is_woken          # since its last attempt began
     cdef bint is_answered_early  # its attempt is still releasing locks
-    cdef bint is_served         # by a shard, through its delegation
     cdef bint gives_hint
     cdef readonly bint is_returned      # it was blocked in a shard before
     cdef bytes ending           # its reply, unless the attempt in flight finds something
@@ -265,7 +264,7 @@ cdef class Wait(Request):
         if self.strategy == CROSS_MOVE:
             source, target = self.published
             if has_moved:
-                self.blocked.fences.end_move(source, target, self.is_served)
+                self.blocked.fences.end_move(source, target)
             else:
                 self.blocked.fences.count_move(source, target, change)
         else:
@@ -335,10 +334,7 @@ cdef class Wait(Request):
 
     cdef bint is_being_served(self) except -1:
         """Revoke its delegation; True if that is too late."""
-        if self.revoke() < 0:
-            return False
-        self.blocked.loop.call_later(POLL_SECONDS, self._review)    # a move may yet fall through
-        return True
+        return self.revoke() >= 0
 
     def _review(self):
         self.review()
@@ -584,7 +580,7 @@ cdef class BlockedClients:
         cdef Wait wait = self.waits[id]
         wait.shards.remove(shard)
         wait.end_delegation(wait.shards)
-        wait.shards, wait.is_served = [], True
+        wait.shards = []
         wait.finish(reply, None)
 
     def _time_out(self, id):
@@ -681,8 +677,6 @@ cdef class BlockedClients:
                 if wait.revoke() == shard:      # its reply will never come
                     wait.end_delegation([])
                 wait.review()
-            elif shard == wait.target_shard:
-                wait.revoke()       # the element must stay in its source until the shard is back
         for wait in self.leaving.values():
             if shard in wait.shards:        # which may be gone when the pause ends
                 wait.leave()

@@ -44,7 +44,7 @@ from shards.execution.state.locks cimport (
 from shards.execution.batch.parked cimport (
     ParkedRuns, has_parked, is_pinned, is_untouched, should_defer,
 )
-from shards.execution.call.delegates cimport Delegates, has_offers, must_publish
+from shards.execution.call.delegates cimport Delegates, must_publish
 from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
 from shards.execution.state.waiting cimport Transaction, commands_of, headers_of, label_of
@@ -76,33 +76,17 @@ cdef inline Delegates delegates_of(Executor executor):
     return <Delegates>executor.serving.delegates
 
 
-cdef int receive(Executor executor) except -1:
-    cdef Delegates delegates = delegates_of(executor)
-    for arrival in delegates.arrivals():
-        delegates.receive(arrival)
-        executor.runner.move_to(max(executor.locks.position, <int64_t>arrival[0]), False)
-        executor.serving.serve(None)
-    delegates.received = delegates.offers
-    return executor.runner.start_batch()
-
-
-cdef int stop_deliveries(Executor executor) except -1:
-    """Add the elements that other shards have delivered, and accept none until `settle`."""
-    delegates_of(executor).suspend()
-    executor.receive_deliveries()
-    return 0
-
-
 cdef int settle(Executor executor) except -1:
     """Tell the other shards whether everything that was admitted is complete. O(links)"""
     cdef bint is_settled = not (executor.locks.tickets or has_notes(executor.serving))
     for peer in executor.answers.peers:
         is_settled = is_settled and not (<Peer>peer).runs
-    return delegates_of(executor).publish(is_settled, executor.marker == 0)
+    if is_settled:
+        delegates_of(executor).publish_settled()
+    return 0
 
 
 cdef Ticket request(Executor executor, dict keys, uint8_t mode, owner):
-    stop_deliveries(executor)
     cdef Ticket ticket = executor.locks.ticket(keys, mode, owner)
     executor.locks.request(ticket)
     return ticket
@@ -165,7 +149,7 @@ cdef class Executor:
         memset(contention, 0, sizeof(Contention))
         self.bundles.contention = self.serving.table.contention = contention
         self.inbox.join(rounds, shard, self.epoch)
-        delegates_of(self).join(rounds, shard, self.epoch)
+        delegates_of(self).join(rounds, shard)
         self.runner.timeline = rounds.timeline(self.runner.clock)
         self.unread = UnreadInput(rounds)
         self.runner.admitted = &self.locks.position
@@ -199,7 +183,6 @@ cdef class Executor:
         self.inbox.remove(link)
         self.bundles.forget_link(link)
         self.parked.remove_links(link)
-        self.receive_deliveries()
         self.watches.forget_link(link)
         self.tracking.forget_link(link)
         self.answers.channels.forget(link)
@@ -359,14 +342,6 @@ cdef class Executor:
             self.parked.run_granted()
         self.answers.send()
 
-    def receive_deliveries(self):
-        """Complete the moves that other shards have served. Call this before any other work."""
-        if has_offers(delegates_of(self)):
-            self.runner.start_batch()
-            receive(self)
-            self.parked.run_granted()
-            self.answers.send()
-
     # -- batches
 
     cpdef int wake(self, uint32_t link) except -1:
@@ -465,8 +440,6 @@ cdef class Executor:
 
         The callback may request locks, but not execute commands. Position 0 removes the marker.
         """
-        if position:
-            stop_deliveries(self)
         self.marker = position
         self.on_marker = callback
 
@@ -519,8 +492,6 @@ cdef class Executor:
                 started_ms -= <int64_t>spent_ms.get(client, 0)
             self.parked.started_ms = started_ms
             try:
-                if unlikely(has_offers(delegates_of(self))):
-                    receive(self)
                 answered += self._take(link, source.message.data, source.message.size, source.position)
             finally:
                 source.release()
