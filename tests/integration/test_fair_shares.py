@@ -1,6 +1,7 @@
 """One client cannot take the server's time or memory.
 
 No test measures a duration. A bystander proves that it was served by seeing a pipeline half done.
+Its request is queued while the shards are stopped, so the scheduling of the test does not matter.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from tests.support.datasets import ask
 from tests.support.patience import attempts, until
 from tests.support.processes import stopped
 from tests.support.replicas import OK
-from tests.support.resp_client import encode
+from tests.support.resp_client import encode, parse
 from tests.support.servers import Configuration
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -24,6 +25,7 @@ SLOW_INCR = (
     "return redis.call('INCR', KEYS[1])"
 )
 COUNT = 120
+READ_PASSES = 4  # of a worker's event loop: enough to read and forward such a pipeline
 
 
 @pytest.fixture(params=[1, 3], ids=["one-shard", "three-shards"])
@@ -34,27 +36,33 @@ def server(request, server_pool):
     assert replicas.call(server, "CONFIG", "SET", *limits, "busy-reply-threshold", 5000) == OK
 
 
-def observed_totals(loader, bystander, commands, keys):
-    """`commands` must increment each of `keys` in turn, COUNT times in all."""
-    totals = set()
-    bystander.call("DEL", *keys)
-    loader.send(b"".join(encode(*command) for command in commands))
-    for _ in attempts(60):
-        counts = [int(count or 0) for count in ask(bystander, "MGET", *keys)]
-        assert counts == sorted(counts, reverse=True)
-        assert counts[0] - counts[-1] <= 1
-        totals.add(sum(counts))
-        if COUNT in totals:
-            break
-    assert not [one for one in loader.read_replies(len(commands)) if one.startswith(b"-")]
-    return totals
-
-
-def assert_interleaved(server, commands, keys):
-    with server.client(60) as loader, server.client(60) as bystander:
-        # A run proves nothing if this process was not scheduled while it lasted.
-        runs = (observed_totals(loader, bystander, commands, keys) for _ in range(5))
-        assert any(totals - {0, COUNT} for totals in runs)
+def assert_interleaved(server, commands, keys, *, shard_port=None):
+    """`commands` must increment each of `keys` in turn, COUNT times in all. Needs one worker."""
+    commands = [("SET", "{a}begun", 1), *commands]
+    pids = [replicas.pid_of(server, f"shard{n}") for n in range(server.configuration.shards)]
+    endpoint = shard_port or server
+    with endpoint.client(60) as loader, endpoint.client(60) as bystander, server.client() as probe:
+        bystander.call("PING")
+        loader.call("DEL", *keys)
+        # The worker would hold back a small request until the shards answer.
+        glance = [("MGET", "{a}begun", *keys, "{a}" + "x" * 10_000)]
+        with ExitStack() as stack:
+            for pid in pids:
+                stack.enter_context(stopped(pid))
+            for client, requests in (loader, commands), (bystander, glance):
+                client.send(b"".join(encode(*one) for one in requests))
+                for _ in range(0 if shard_port else READ_PASSES):
+                    probe.call("CLIENT", "ID")
+        begun, *counts, _ = (int(one.value or 0) for one in parse(bystander.read_reply()).value)
+        assert begun
+        assert sum(counts) < COUNT // 2
+        for _ in attempts(60):
+            assert counts == sorted(counts, reverse=True)
+            assert counts[0] - counts[-1] <= 1
+            if sum(counts) == COUNT:
+                break
+            counts = [int(count or 0) for count in ask(bystander, "MGET", *keys)]
+        assert not [one for one in loader.read_replies(len(commands)) if one.startswith(b"-")]
 
 
 def test_a_pipeline_that_arrives_in_many_messages_shares_one_slice(server_pool):
@@ -89,13 +97,17 @@ def slow_pipeline(server, kind, keys):
 
 @pytest.mark.parametrize("keys", ["a", "abc"])
 @pytest.mark.parametrize("kind", ["script", "sort", "exec"])
-def test_a_slow_pipeline_lets_others_in_and_keeps_its_order(server, kind, keys):
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_slow_pipeline_lets_others_in_and_keeps_its_order(server_pool, shards, kind, keys):
+    server = server_pool.get(Configuration(shards=shards, workers=1))
     assert_interleaved(server, slow_pipeline(server, kind, keys), keys)
 
 
 def test_a_slow_pipeline_at_a_shard_port_lets_others_in(own_server):
-    node = own_server(shards=1, extra=("--cluster-enabled", "yes")).node(0)
-    assert_interleaved(node, [("EVAL", SLOW_INCR, 1, "a")] * COUNT, "a")
+    server = own_server(shards=1, extra=("--cluster-enabled", "yes"))
+    assert_interleaved(
+        server, [("EVAL", SLOW_INCR, 1, "a")] * COUNT, "a", shard_port=server.node(0)
+    )
 
 
 def test_a_pipeline_of_several_windows_runs_to_its_end_after_its_client_has_closed(server):
