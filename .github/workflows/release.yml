@@ -23,6 +23,21 @@ jobs:
     needs: version
     uses: ./.github/workflows/checks.yml
 
+  limits:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: make test TESTS="$FILES" ARGS=--fail-on-skip
+        env:
+          FILES: >-
+            tests/integration/test_resize_limits.py
+            tests/integration/test_fair_shares.py
+            tests/integration/test_search_memory.py
+            tests/integration/test_released_interfaces.py
+
   upgrade:
     needs: version
     uses: ./.github/workflows/upgrade.yml
@@ -69,7 +84,7 @@ jobs:
           path: shardis-image-*.tar.gz
 
   publish:
-    needs: [checks, upgrade, wheels, sdist-and-chart, image]
+    needs: [checks, limits, upgrade, wheels, sdist-and-chart, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -22,6 +22,8 @@ BUILD_AND_TOOLS = [
     *files("integration", "benchmark_* dashboard dashboard_stats deploy shardctl*"),
     *files("meta", "alert_rules layers packaging skips tracebacks tree"),
     *files("unit/scripts", "extensions"),
+    "integration/test_released_interfaces.py::test_released_*[[]group]",
+    "integration/test_released_interfaces.py::test_released_*[[]cluster_node]",
 ]
 # Most of these tests start or restart several servers.
 OPERATIONS = [
@@ -114,6 +116,7 @@ LONG = [
     "integration/test_scripts.py::test_a_script_that_*",
     *files("integration/replication", "events fence reloading"),
     *files("integration/search", "indexes settings tenants waits"),
+    *files("integration", "released_interfaces"),
     *files("meta", "launcher"),
     *files(
         "property",
@@ -158,7 +161,11 @@ SAMPLES = [
     "integration/test_manual.py::test_the_readmes_*",
     "integration/test_message_order.py::test_every_pair_*[[]*-PUBLISH SPUBLISH]",
     "integration/test_released.py::test_*_exist*",
-    "integration/test_released.py::test_released_data_loads[[]a2d881f3*-3-moved*",
+    "integration/test_released.py::test_released_data_loads[[]572bbd0a*-3-moved*",
+    "integration/test_resize_limits.py::test_a_plan_that_does_not_fit_*",
+    "integration/test_fair_shares.py::test_a_slow_pipeline_lets_*[[]3-sort-*",
+    "integration/test_search_memory.py::test_a_build_stops_*[[]three-shards]",
+    "integration/test_search_memory.py::test_a_complete_index_*[[]aof]",
     "integration/test_tools_follow_the_server.py::test_a_directory_that_was_resized_*[[](1, 2, 3)]",
 ]
 PATTERNS = {"extended": EXTENDED, "safety": SAFETY, "long": LONG}

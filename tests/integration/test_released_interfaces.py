@@ -1,0 +1,41 @@
+"""Released JSON outputs, HTTP routes, metrics and the Python API keep their fields and types.
+
+tests/support/interfaces.py has recorded each file in tests/data/released from that release's build.
+"""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.support.interfaces import SCENARIOS, breaks, shape
+from tests.support.servers import ROOT
+
+RECORDS = [json.loads(one.read_text()) for one in (ROOT / "tests/data/released").glob("*.json")]
+
+
+@pytest.mark.usefixtures("ours_only")
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_released_fields_remain(scenario, tmp_path):
+    current = dict(scenario(tmp_path))
+    released = [pair for record in RECORDS for pair in record.get(scenario.__name__, {}).items()]
+    assert released
+    assert {name for name, _ in released} <= current.keys()
+    assert [(name, one) for name, old in released for one in breaks(old, current[name])] == []
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ({"keys": [{"size": 1.5, "new": 1}], "new": 1}, []),
+        ({"keys": []}, []),
+        ({"keys": [{"bytes": 1}]}, ["$.keys[].size is missing"]),
+        ({"keys": [{"size": "1"}]}, ["$.keys[].size was number, and is string"]),
+        ({"keys": None}, ["$.keys was array, and is null"]),
+        ({}, ["$.keys is missing"]),
+    ],
+)
+def test_only_a_lost_field_or_another_type_is_a_break(value, expected):
+    released = {"$": "object", "$.keys": "array", "$.keys[]": "object", "$.keys[].size": "number"}
+    assert list(breaks(released, shape(value))) == expected
