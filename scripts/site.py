@@ -41,12 +41,12 @@ PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
     "First steps": ("getting-started", "examples", "comparison", "differences", "migrating"),
     "Usage": (
-        *("transactions", "key-groups", "scripts"),
+        *("transactions", "key-groups", "scripts", "applications"),
         *("newer-commands", "search", "modules"),
     ),
     "Administration": (
         *("production", "deploy", "configuration", "security", "sizing"),
-        *("persistence", "backup", "operations", "upgrading"),
+        *("persistence", "backup", "operations", "upgrading", "promises"),
         *("monitoring", "troubleshooting", "known-issues"),
     ),
     "Replication and clusters": (
