@@ -107,7 +107,6 @@ class Cron:
         if self.expire_from and started >= self.expire_from:
             self.set_client_pause("", 0.0)
         self.executor.serving.blocking.rest()
-        self.executor.serving.delegates.rest()
         if self.executor.serving.claim_waits and not self.expire_from:
             self.executor.advance_clock()
             wake_claimers(self.runner.context, self.keyspace.now_ms)
@@ -192,16 +191,16 @@ class Cron:
             pause = near if is_filling else 0.1
             self.loop.call_later(pause, self._keep_memory_limit)
 
+    def is_frozen(self) -> bool:
+        """Whether a pause, or a transaction that has locked the whole shard, forbids any change."""
+        return bool(self.paused or self.expire_from or self.executor.locks.has_whole)
+
     def _expire(self) -> None:
         """Run a step of active expiry: once per cron period, or faster while there is a backlog."""
         pause = 1 / max(1, self.settings.hz)
         self.executor.advance_clock()
-        # Add the list elements that other shards have moved here. Their worker may have stopped,
-        # and their target keys may be about to expire.
-        self.executor.receive_deliveries()
         self.scheduler.serve_more()
-        # Time is frozen while a transaction has locked the whole shard.
-        frozen = self.paused or self.expire_from or self.executor.locks.has_whole
+        frozen = self.is_frozen()
         if self.settings.active_expire and not frozen:
             budget = min(EXPIRE_STEP_SECONDS, pause * EXPIRE_SHARE)
             unfinished = self.keyspace.expired_time_cap_reached
