@@ -42,10 +42,10 @@ from protocol.strategies import FanOut
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
 from router.worker import node
-from router.worker.batching.batcher import orders_events
 from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.dispatch.dispatch import WorkerDispatcher
+from router.worker.dispatch.event_order import eventless_commands, ordered_classes
 from router.worker.dispatch.expectation import Expectation
 from router.worker.dispatch.pacing import Pacer
 from router.worker.host import Host
@@ -445,7 +445,10 @@ class Worker(Host):
         SEARCH.update(changes)
         apply_diagnosis(changes)
         self.connections.apply(changes)
-        self.coordinator.orders_events = orders_events(self.settings)
+        classes = ordered_classes(self.settings)
+        self.coordinator.orders_events = bool(classes)
+        if classes:
+            self.coordinator.eventless = eventless_commands(self.table, classes)
         self.coordinator.logged = bool(self.settings["appendonly"])
         self.dispatcher.strict_order = self.settings["pipeline-order"] == "strict"
         self.dispatcher.set_memory_limit(self.boot.page, enforced_maxmemory(self.settings))

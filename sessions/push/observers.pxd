@@ -13,6 +13,7 @@ from sessions.core.rules cimport ClientRules
 cdef enum Observer:             # bits
     OBSERVES_EVENTS = 1         # a subscription may match keyspace events
     OBSERVES_KEYS = 2           # a client gets invalidations
+    OBSERVES_COMMANDS = 4       # a subscription may match other events than expired and evicted
 
 
 cdef inline void set_observed(ClientRules rules, int64_t bit, bint is_set) noexcept:

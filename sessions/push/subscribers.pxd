@@ -28,6 +28,7 @@ cdef class Subscribers:
     cdef list by_kind           # SubscriptionKind -> {name: receivers}
     cdef dict alone             # Session -> {Session: None}
     cdef set event_names        # (kind, name) of those that may match keyspace events
+    cdef Py_ssize_t removal_names  # those that match only expiries or evictions
     cdef int64_t entry_bytes    # an estimate, without the dicts in `by_kind`
 
     cdef int put(self, uint8_t kind, bytes name, Session session, Change change) except -1

@@ -23,7 +23,7 @@ from sessions.core.state cimport (
     ATTENTION_ACL, ATTENTION_FEED, ATTENTION_PAUSE_WRITE, ATTENTION_REFUSE, ATTENTION_SUBSCRIBED,
     Subscribed, cluster_flags,
 )
-from sessions.push.observers cimport OBSERVES_EVENTS, set_observed
+from sessions.push.observers cimport OBSERVES_COMMANDS, OBSERVES_EVENTS, set_observed
 
 cdef enum:
     PIPELINE_BYTES_MAX = 128 << 10      # of the commands in one change; other clients wait for it
@@ -69,6 +69,19 @@ cdef bint may_match_events(int kind, bytes name) except -1:
         if text[i] != prefix[i]:
             return False
     return kind != TO_SHARD_CHANNEL and len(name) > len(EVENT_PREFIX)
+
+
+cdef bint matches_only_removals(bytes name) except -1:
+    """Whether a channel or pattern matches no other events than `expired` or `evicted`."""
+    return (name.startswith(b"__keyevent@") and name.endswith((b":expired", b":evicted"))
+            and b"[" not in name)
+
+
+cdef int count_event_name(Subscribers self, Session session, bytes name, int by) except -1:
+    self.removal_names += by * matches_only_removals(name)
+    set_observed(session.rules, OBSERVES_EVENTS, len(self.event_names) > 0)
+    set_observed(session.rules, OBSERVES_COMMANDS, len(self.event_names) > self.removal_names)
+    return 0
 
 
 cdef int64_t subscription_bytes(bytes name, Py_ssize_t others) noexcept:
@@ -196,7 +209,7 @@ cdef class Subscribers:
             self.entry_bytes += subscription_bytes(name, 0)
             if may_match_events(kind, name):
                 self.event_names.add((kind, name))
-                set_observed(session.rules, OBSERVES_EVENTS, True)
+                count_event_name(self, session, name, 1)
         elif session not in receivers:
             self.entry_bytes += subscription_bytes(name, len(receivers))
             if len(receivers) == 1:
@@ -218,7 +231,7 @@ cdef class Subscribers:
         discard(names, name)
         if may_match_events(kind, name):
             self.event_names.discard((kind, name))
-            set_observed(session.rules, OBSERVES_EVENTS, len(self.event_names) > 0)
+            count_event_name(self, session, name, -1)
         return 0
 
     cdef Change begin(self, Session session, bytes word, list names, Buffer *out):
@@ -318,3 +331,4 @@ cdef class Subscribers:
                     own = () if session.subscribed is None else session.subscribed.by_kind[kind]
                     assert (name in own) == (change is None or change.joins)
         assert size == self.entry_bytes
+        assert self.removal_names == sum([matches_only_removals(n) for _, n in self.event_names])

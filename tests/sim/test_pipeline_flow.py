@@ -12,6 +12,7 @@ import msgpack
 import pytest
 
 from protocol.replies import replies
+from router.worker.dispatch.event_order import eventless_commands
 from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
 from tests.sim.test_batching import A, B, C, Connection, D, direct, rest, stats
 from tests.sim.world import Options
@@ -210,6 +211,36 @@ def test_keyspace_events_cost_mset_a_batch_only_while_somebody_subscribes():
     client.send(*calls)
     rest(world)
     assert stats(world)["batched"] == 2
+
+
+@pytest.mark.parametrize(
+    ("classes", "pattern", "batched"),
+    [
+        ("g", "__keyevent@*", [0, 0, 1, 1]),
+        ("$", "__keyevent@*", [1, 1, 0, 1]),
+        ("n", "__keyevent@*", [1, 1, 1, 1]),
+        ("A", "__keyevent@*__:expired", [0, 0, 0, 0]),
+        ("A", "__key*__:expired", [1, 1, 1, 1]),  # it also matches a key of that name
+    ],
+)
+def test_only_observable_events_cost_a_batch(classes, pattern, batched):
+    world = calm_world(0, CALM)
+    host = world.workers[0].host
+    host.coordinator.orders_events = True
+    host.coordinator.eventless = eventless_commands(host.table, set(classes))
+    client, counts = Connection(world, 1), [0]
+    Connection(world, 2, worker=1).send(("PSUBSCRIBE", pattern))
+    rest(world)
+    for calls in (
+        [("MSET", A, 1, B, 1)],
+        [("MULTI",), ("INCR", A), ("GET", B), ("INCR", B), ("EXEC",)],
+        [("DEL", A, B)],
+        [("MULTI",), ("INCR", A), ("SET", B, 1, "EX", 600), ("EXEC",)],
+    ):
+        client.send(*calls)
+        rest(world)
+        counts.append(stats(world)["batched"] - sum(counts))
+    assert counts[1:] == batched
 
 
 def test_transactions_follow_a_deferrable_run_to_its_shard_without_waiting():

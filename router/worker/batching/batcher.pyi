@@ -1,12 +1,10 @@
-from collections.abc import Callable, Mapping
-from typing import Any, final
+from collections.abc import Callable
+from typing import final
 
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import Sampler
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
-
-def orders_events(settings: Mapping[str, Any]) -> bool: ...
 
 @final
 class Batcher:

@@ -38,7 +38,6 @@ from router.worker.transactions.transaction cimport Caller, Pool
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue, split_command
 from sessions.core.session cimport TRACKING_NOLOOP, Session
-from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 COMMANDS_MAX = 512
 PIPELINED_MAX = 64              # consecutive commands of a client that join one batch
@@ -68,12 +67,6 @@ cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_WRITE = F.WRITE
-
-
-def orders_events(settings):
-    """Whether cross-shard writes raise keyspace events that one shard should publish in order."""
-    letters = set(settings["notify-keyspace-events"])
-    return bool(letters & set("KE") and letters - set("KExe")) and not settings["cluster-enabled"]
 
 
 cdef int handling_of(command) except -1:
@@ -339,14 +332,14 @@ cdef class Batcher:
         # A pause or a slot migration needs the batches in flight to end.
         cdef bint is_off = (dispatcher.open_slots is not None
                             or self.clients.released is not None or self.clients.settling)
-        cdef bint orders_events = dispatcher.coordinator.orders_events and (
-            dispatcher.coordinator.replicated or is_observed(dispatcher, OBSERVES_EVENTS))
         skips = self.hints.skips if self.hints.backoff else None
         self.arrived = []
         for member in arrived:
             session = member.session
             splits = member.is_exec and not (
-                session.waiting.mixed or orders_events or session.tracking
+                session.waiting.mixed or session.tracking
+                or dispatcher.coordinator.must_order_events(
+                    session.waiting.header(0), session.waiting.count)
                 or (member.watches and dispatcher.feed.on))
             if is_off or not self._admit(member, splits, skips):
                 self._unbatch(member)

@@ -88,6 +88,7 @@ cdef class Coordinator(Labeler):
     cdef public uint64_t reply_bytes_max
     cdef public bint orders_all         # see 4
     cdef public bint orders_events      # writes go to the host, which orders keyspace events
+    cdef public bytes eventless         # by command ID: exempt from that (event_order.py)
     cdef public bint logged             # the AOF is on
     cdef public bint replicated         # the server is a primary with replicas, or a replica
     cdef public object debts            # persistence.commit.debts.Debts; None: there is no AOF
@@ -115,5 +116,7 @@ cdef class Coordinator(Labeler):
     cdef int wake(self) except -1
     # Whether later writes may depend on one that not every shard has executed yet: see 5.
     cdef bint is_volatile(self) noexcept
+    # Whether these commands may raise events whose order a client, or a replica's, could observe.
+    cdef bint must_order_events(self, const CommandHeader *headers, uint32_t count) noexcept
     cdef uint64_t _next_id(self) noexcept
     cdef uint64_t _next_number(self, uint32_t participants) noexcept

@@ -19,6 +19,7 @@ class Coordinator:
     unbatched: int
     commands: int
     orders_events: bool
+    eventless: bytes
     open_max: int  # limit on open transactions; further clients wait
     part_bytes_max: int  # limit on one shard's commands; larger ones take the slow path
     reply_bytes_max: int  # limit on the expected reply bytes of all open transactions

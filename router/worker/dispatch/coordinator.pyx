@@ -54,7 +54,7 @@ from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
 )
-from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
+from sessions.push.observers cimport OBSERVES_COMMANDS, is_observed
 from shards.series_tables.links cimport needs_links
 
 cdef enum:
@@ -869,7 +869,7 @@ cdef bint may_summarize(Coordinator coordinator, Session session, uint32_t keys)
     return (
         keys >= SUMMARIZED_KEYS_MIN and coordinator.open < SUMMARY_OPEN_MAX
         and coordinator.orders_all and session.unparsed == 0 and not session.tracking
-        and not (coordinator.orders_events and is_observed(coordinator.batches, OBSERVES_EVENTS))
+        and not (coordinator.orders_events and is_observed(coordinator.batches, OBSERVES_COMMANDS))
     )
 
 
@@ -974,6 +974,7 @@ cdef class Coordinator(Labeler):
             elif isinstance(command.cross, Compute) and command.cross.summary is not None:
                 policies[command.id] = POLICY_SUMMARY
         self.policies = bytes(policies)
+        self.eventless = bytes(batches.table.count)
         self.ttl_syntaxes = ttl_syntaxes(batches.table)
 
     def __dealloc__(self):
@@ -1008,6 +1009,13 @@ cdef class Coordinator(Labeler):
     cdef bint is_volatile(self) noexcept:
         return not self.logged and not self.replicated
 
+    cdef bint must_order_events(self, const CommandHeader *headers, uint32_t count) noexcept:
+        cdef const CommandHeader *header
+        for header in headers[:count if unlikely(self.orders_events) else 0]:
+            if not (<const char *>self.eventless)[header.id]:
+                return self.replicated or is_observed(self.batches, OBSERVES_COMMANDS)
+        return False
+
     cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1:
         cdef const Span *span = self.batches.scan.spans
         cdef uint32_t arguments = self.batches.scan.argc + spec.key_last, step = spec.key_step
@@ -1020,7 +1028,8 @@ cdef class Coordinator(Labeler):
         if (
             policy == POLICY_NONE or arguments % step or self.batches.open_slots is not None
             or (self.orders_events and spec.flags & FLAG_WRITE
-                and is_observed(self.batches, OBSERVES_EVENTS))
+                and not (<const char *>self.eventless)[spec.id]
+                and is_observed(self.batches, OBSERVES_COMMANDS))
             or self.batches.scan.length > <size_t>self.part_bytes_max * self.batches.shard_count
             or (spec.flags & FLAG_LINKED and needs_links(spec, raw))
             or (policy == POLICY_SUMMARY and not may_summarize(self, session, arguments))
@@ -1076,8 +1085,8 @@ cdef class Coordinator(Labeler):
             transaction.adopt_plan()
         cdef size_t largest = transaction.split(
             publisher, set(session.watched.values()) if session.watched else None)
-        if (unlikely(self.orders_events) and queue.flags & FLAG_WRITE and transaction.count > 1
-                and (self.replicated or is_observed(self.batches, OBSERVES_EVENTS))):
+        if (queue.flags & FLAG_WRITE and transaction.count > 1
+                and self.must_order_events(queue.header(0), queue.count)):
             return HOLD
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 
@@ -1088,8 +1097,7 @@ cdef class Coordinator(Labeler):
         cdef uint32_t flags = spec.flags, count = 1
         cdef size_t length
         if (not can_follow(self, session) or session.sent_bulk or self.batches.strict_order
-                or self.batches.single or not self.orders_all or self.orders_events and (
-                    self.replicated or is_observed(self.batches, OBSERVES_EVENTS))):
+                or self.batches.single or not self.orders_all):
             return HOLD
         if header == NULL:
             header, count = session.waiting.header(0), session.waiting.count
@@ -1101,7 +1109,8 @@ cdef class Coordinator(Labeler):
             length = header.length
         else:
             return HOLD
-        if flags & FLAGS_NEVER_FOLLOW or length > FOLLOWER_BYTES_MAX:
+        if (flags & FLAGS_NEVER_FOLLOW or length > FOLLOWER_BYTES_MAX
+                or self.must_order_events(header, count)):
             return HOLD
         cdef Coordination transaction = admit(self, session, policy, False)
         if transaction is None:
