@@ -40,7 +40,8 @@ cdef struct Row:                # of one shard; whole cache lines
     int64_t version             # a sequence lock on `used` and `databases`: odd during an update
     int64_t written             # it has run no part of a transaction since this position
     int64_t settled             # it has completed all writes up to this position
-    int64_t padding[2]
+    int64_t used_memory         # as in INFO
+    int64_t padding
     DatabaseCounts databases[<int>DATABASES_MAX]
 
 cdef struct Unconfirmed:        # of one worker; a cache line

@@ -103,6 +103,10 @@ cdef class LiveCounts:
             total += atomic_load(&self.row(shard).changes)
         return total
 
+    def used_memory(self, int shards):
+        """The sum of the shards' used_memory. O(shards)"""
+        return sum([atomic_load(&self.row(shard).used_memory) for shard in range(shards)])
+
     def records(self, int shards):
         """The Records of all shards, as they are. O(shards * databases in use)"""
         cdef bytearray records = bytearray()

@@ -21,6 +21,7 @@ NOT_DEFAULT: Final = DETAILED | {"slots", "search"} | HIDDEN
 WITHOUT_STATS: Final = frozenset({"server", "replication", "modules", "cluster", "router", "slots"})
 """Sections that need no stats from the workers and shards."""
 TITLES: Final = {"cpu": "CPU"}
+UNITS: Final = "KMGTP"
 ALIASES: Final = {"module_list": "modules"}
 WORKER_COUNTERS: Final = {
     "connected_clients": "connections",
@@ -60,6 +61,32 @@ def chosen_sections(words: list[bytes]) -> set[str]:
         else:
             chosen.add(ALIASES.get(name, name))
     return chosen
+
+
+def human(size: int) -> str:
+    """Format a size as in INFO's *_human fields."""
+    if size < 1024:
+        return f"{size}B"
+    power = min((size.bit_length() - 1) // 10, len(UNITS))
+    return f"{size / 1024**power:.2f}{UNITS[power - 1]}"
+
+
+def sized(name: str, size: int) -> Fields:
+    return [(name, size), (f"{name}_human", human(size))]
+
+
+def usage_fields(used: int, peak: int, overhead: int, startup: int) -> Fields:
+    """Return used_memory, and the fields of INFO memory that are computed from it."""
+    dataset = max(used - overhead, 0)
+    return [
+        *sized("used_memory", used),
+        *sized("used_memory_peak", peak),
+        ("used_memory_peak_perc", f"{used * 100 / peak if peak else 0:.2f}%"),
+        ("used_memory_overhead", overhead),
+        ("used_memory_startup", startup),
+        ("used_memory_dataset", dataset),
+        ("used_memory_dataset_perc", f"{dataset * 100 / max(used - startup, 1):.2f}%"),
+    ]
 
 
 def section_text(name: str, fields: Iterable[tuple[str, Any]] | str) -> bytes:

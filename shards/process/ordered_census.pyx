@@ -36,6 +36,9 @@ cdef class OrderedCensus(Census):
             atomic_store(&self.row.written, written)
             counts_fence()
         Census.publish(self)
+        atomic_store(&self.row.used_memory, (
+            executor.store.used_memory + executor.runner.memory_limit.search_bytes
+            + executor.tracking.table.bytes))
         if not has_writers(executor.locks.holding) and not has_writers(executor.locks.wanting):
             counts_fence()
             atomic_store(&self.row.settled, self.admitted[0])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import signal
@@ -11,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from router.common.info import human
 from router.worker.polls.polls import EXACT_HANDSHAKES_MAX, EXACT_POLLS_MAX
 from tests.support.patience import until
 from tests.support.replicas import OK, PATIENCE_SECONDS, ManualReplica, pid_of, running
@@ -54,6 +56,23 @@ def stopped(pid: int) -> Iterator[None]:
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+def test_rapid_calls_of_info_memory_show_the_clients_own_writes(clients) -> None:
+    client, size, ask = clients[0], 10_000, ("INFO", "memory")
+    exact = info(client, "memory", "server")
+    calls = [call for n in range(4 * BURST) for call in (("SETRANGE", n, size, "x"), ask)]
+    seen = [fields_of(reply) for reply in client.pipeline(calls)[1::2]]
+    for before, after in itertools.pairwise(seen):
+        used = int(after["used_memory"])
+        assert int(before["used_memory"]) + size <= used <= int(after["used_memory_peak"])
+        assert after["used_memory_human"] == human(used)
+        assert int(after["used_memory_dataset"]) == used - int(after["used_memory_overhead"])
+        assert list(after) == list(exact)[-len(after) :]
+    assert seen[-1]["used_memory"] == info(client, "memory", "server")["used_memory"]
+    assert client.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru") == OK
+    assert info(client, "memory")["maxmemory_policy"] == "volatile-lru"
+    assert client.call("CONFIG", "SET", "maxmemory-policy", "noeviction") == OK
 
 
 @pytest.mark.parametrize("resp", [2, 3])

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from actors.system.container import memory_bytes
 from actors.system.process_stats import own_process_stats
 from protocol.settings.transit import transit_budget
-from router.common.info import Fields
+from router.common.info import Fields, human, sized, usage_fields
 from router.control.info.figures import Figures
 from router.control.stats.stats import largest, total
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
 
 
-UNITS = "KMGTP"
 LIMIT_SECONDS = 10
 
 
@@ -27,18 +26,6 @@ LIMIT_SECONDS = 10
 def system_memory(period: int) -> int:
     """Read the memory limit once per period. Its files cost more than all the rest of INFO."""
     return memory_bytes()
-
-
-def human(size: int) -> str:
-    """Format a size as in INFO's *_human fields."""
-    if size < 1024:
-        return f"{size}B"
-    power = min((size.bit_length() - 1) // 10, len(UNITS))
-    return f"{size / 1024**power:.2f}{UNITS[power - 1]}"
-
-
-def sized(name: str, size: int) -> Fields:
-    return [(name, size), (f"{name}_human", human(size))]
 
 
 def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None) -> Fields:
@@ -55,16 +42,11 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         peak = stats.peak_memory = max(stats.peak_memory, used)
     backlog, of_replicas = figures.replication.buffer_bytes(config["repl-backlog-size"])
     pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")
-    dataset = max(used - overhead, 0)
+    usage = usage_fields(used, peak, overhead, startup)
     return [
-        *sized("used_memory", used),
+        *usage[:2],
         *sized("used_memory_rss", resident),
-        *sized("used_memory_peak", peak),
-        ("used_memory_peak_perc", f"{used * 100 / peak if peak else 0:.2f}%"),
-        ("used_memory_overhead", overhead),
-        ("used_memory_startup", startup),
-        ("used_memory_dataset", dataset),
-        ("used_memory_dataset_perc", f"{dataset * 100 / max(used - startup, 1):.2f}%"),
+        *usage[2:],
         ("allocator_allocated", allocated),
         ("allocator_active", active),
         ("allocator_resident", active),

@@ -17,6 +17,7 @@ from actors.ipc.messages import SectionsRequest, ToRouter
 from replication.status import Status
 from router.common.info import DETAILED, SECTIONS, WITHOUT_STATS, WORKER_COUNTERS, Sections
 from router.worker.polls.keyspace import KeyspaceView
+from router.worker.polls.memory import MemoryView
 from router.worker.polls.role import RoleView
 from router.worker.polls.template import Live, Template
 
@@ -59,6 +60,9 @@ class InfoView:
         self.has_status = "replication" in chosen
         self._replication = self._keyspace = b""
         self._template = self._build({}, {}) if not self._remote else Template((), {})
+        # Some caches send INFO memory with each write. Its usage comes from shared memory then.
+        self._is_memory = self._names == ["memory"]
+        self._memory: MemoryView | None = None  # made from the template when it is first reused
         self._collected_at = 0
         self._complete_at = 0  # the stats include all commands that this worker answered until then
         self._errors = self._health = self._other_calls = -1
@@ -87,6 +91,9 @@ class InfoView:
             or (self._is_detailed and not (lag_ns and self._only_info_has_run()))
         ):
             return False
+        if self._is_memory and lag_ns:
+            self._memory = self._memory or MemoryView(self._template.fill())
+            return True
         return not self._has_stats or (
             lag_ns > 0 and active_at <= self._complete_at and self._errors == self._count_errors()
         )
@@ -107,6 +114,8 @@ class InfoView:
         return state is not None
 
     def text(self) -> bytes:
+        if self._memory is not None:
+            return self._memory.text(self._counts.used_memory(self._boot.page.shards))
         return self._template.fill()
 
     async def refresh(self, active_at: int, lag_ns: int) -> None:
@@ -143,6 +152,7 @@ class InfoView:
         sections: Sections = await self._sources.ask_router(request)
         own = sections["workers"].get(self._boot.index, {})
         self._template = self._build(sections["texts"], self._live(sections, own))
+        self._memory = None
         self._collected_at, self._health = sections["collected_at"], health
         self._errors = own.get("errors", self._count_errors())
         self._other_calls = own["processed"] - own["info_calls"] if own.get("info_calls") else -1

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from router.common.info import HIDDEN, chosen_sections
+from router.common.info import HIDDEN, chosen_sections, human
 from router.control.info.activity import safe
 from router.control.info.keys import owned_slot_lines
-from router.control.info.memory import human
 from router.control.info.rendering import SECTIONS
 from router.control.stats.stats import merged_commands, merged_databases, merged_errors, total
 
