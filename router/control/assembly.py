@@ -67,8 +67,10 @@ from router.control.replication.sync_target import SyncTarget
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
+from router.control.shape.meter import Meter
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
+from router.control.shape.placement import Placement
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child, Role
@@ -273,6 +275,8 @@ class Assembly(Components):
             self.failover,
         )
         self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, obstacles)
+        self.meter = Meter(self.supervisor, self.program.table)
+        self.placement = Placement(self.config, self.supervisor, self.meter, self.regrouping)
         self.users = UserChanges(self.supervisor, self.sharing)
         self.configurator = Configurator(
             self.config,
@@ -289,6 +293,7 @@ class Assembly(Components):
             self.moves,
             self.resizer,
             self.reshaper,
+            self.placement,
             self.replication,
             self.resync,
             self.bus,

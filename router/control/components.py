@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import SyncTarget
     from router.control.settings import RouterSettings
+    from router.control.shape.placement import Placement
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
@@ -79,6 +80,7 @@ class Components:
     claims: SlotAssignment
     resizer: Resizer
     reshaper: Reshaper
+    placement: Placement
     regrouping: Regrouping
     shutdown: Shutdown
     restarts: Restarts

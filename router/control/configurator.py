@@ -31,6 +31,7 @@ from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import SyncTarget
 from router.control.settings import RouterSettings
+from router.control.shape.placement import Placement
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.fanout import Fanout
@@ -65,6 +66,7 @@ class Configurator:
     moves: SlotMover
     resizer: Resizer
     reshaper: Reshaper
+    placement: Placement
     replication: Replication
     resync: SyncTarget
     bus: Bus | None
@@ -195,6 +197,8 @@ class Configurator:
             try:
                 if count not in (AUTO, self.config["shards"]):
                     await self.resizer.admit(count)
+                    if await self.placement.prepare(count):  # keys have changed their slots
+                        await self.resizer.admit(count)
             except ResizeError as error:
                 raise set_failed("shards", str(error)) from None
 

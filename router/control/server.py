@@ -30,7 +30,6 @@ from router.control.process.supervision import READY, STATUS_READY, STOPPING
 from router.control.program import Program
 from router.control.shape.driver import Driver
 from router.control.shape.following import Following
-from router.control.shape.meter import Meter
 from router.control.supervisor.supervisor import LoadFailed, StartError
 from router.control.supervisor.watchdog import Watchdog
 from router.control.topology.retry import MoveError
@@ -208,7 +207,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
         Rebalancing(config, supervisor, server.moves).run(),
         server.reshaper.run(),
         Following(config, supervisor, replication, *shape).run(),
-        Driver(config, Meter(supervisor, server.program.table), *shape).run(),
+        Driver(config, server.meter, *shape).run(),
     )
 
 

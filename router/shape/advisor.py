@@ -75,8 +75,7 @@ class Advisor:
         self._requests += sample.requests
         if len(self._loads) < SPLIT_TICKS or len(self._requests) < REQUESTS_MIN:
             return None
-        stride = len(self._requests) // REQUESTS_MAX + 1
-        sample = replace(sample, requests=self._requests[::stride])
+        sample = replace(sample, requests=thinned(self._requests))
         load = self._basis = average(self._loads)
         self._forget()
         advice = policy.advise_split(self.machine, load, sample, groups, may_learn=may_learn)
@@ -147,6 +146,11 @@ class Advisor:
         minutes = math.ceil(self.history.wait_seconds(now) / 60)
         unless = ", unless the load changes" if self.history.failed else ""
         return Advice(shards, "", f"After that merge it will not split for {minutes} min{unless}")
+
+
+def thinned(requests: list[Request]) -> list[Request]:
+    """Return at most REQUESTS_MAX evenly spaced requests."""
+    return requests[:: len(requests) // REQUESTS_MAX + 1]
 
 
 def _undo(before: Load, after: Load) -> Advice:

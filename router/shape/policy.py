@@ -108,6 +108,13 @@ def advise_split(
     return _veto(forecasts[0], limit)
 
 
+def split_warning(sample: Sample, groups: KeyGroups, shards: int) -> str:
+    """Return why `shards` shards could serve the sampled traffic more slowly than one, or ""."""
+    forecast = Forecast(sample, groups)
+    is_slower = _is_dependent(forecast, shards) or forecast.overhead(shards) > OVERHEAD_MAX
+    return _veto(forecast, shards).reason if is_slower else ""
+
+
 def _is_dependent(forecast: Forecast, shards: int) -> bool:
     is_frequent = forecast.share(Kind.DEPENDENT, shards) > DEPENDENT_SHARE_MAX
     return is_frequent or forecast.dependent_share_of_work > DEPENDENT_WORK_MAX

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from itertools import zip_longest
 from typing import Any, Final
 
 import click
@@ -21,8 +22,7 @@ POLL_SECONDS: Final = 0.05
 
 @click.command("key-groups")
 @click.argument("action", type=click.Choice(["add", "remove"]), required=False)
-@click.argument("prefix", required=False)
-@click.argument("form", metavar="[RULE]", required=False)
+@click.argument("words", metavar="[PREFIX [RULE]]...", nargs=-1)
 @click.option("--next-start", is_flag=True, help="Only store the change, for the next start.")
 @click.option("--force", is_flag=True, help="Skip the disk space check.")
 @GRACE
@@ -32,8 +32,7 @@ def key_groups(
     target: Target,
     as_json: bool,
     action: str | None,
-    prefix: str | None,
-    form: str | None,
+    words: tuple[str, ...],
     next_start: bool,
     force: bool,
     grace: int,
@@ -42,23 +41,27 @@ def key_groups(
 
     "add PREFIX 2" hashes the keys that start with PREFIX up to their second colon, which keeps
     related keys on one shard. The rule "2x_" counts underscores instead, and "{TAG}" gives all
-    those keys one hash tag. "remove PREFIX" deletes a rule.
+    those keys one hash tag. Several pairs need only one restart. "remove PREFIX" deletes a rule.
 
     A server with one shard applies the change while it runs. With several, this checks the disk
     space, then restarts the server as "upgrade" does to convert the data; in a container, the
     change takes effect at the next start.
     """
-    if action and (prefix is None or (form is None) == (action == "add")):
+    if action and (len(words) % 2 or not words if action == "add" else len(words) != 1):
         raise click.UsageError("Use 'key-groups add PREFIX RULE' or 'key-groups remove PREFIX'")
     with Client(target) as client:
         status = _status(client)
         active, before = _groups(status)
-        if prefix is None:
+        if action is None:
             _show(active, before, as_json)
             return
-        wanted = _changed(active, before, bytes_of(prefix), form)
+        wanted, changes = before, list(zip_longest(words[::2], words[1::2]))
+        for prefix, form in changes:
+            wanted = _changed(active, wanted, bytes_of(prefix), form)
         if status.get("can_regroup") and not next_start:
-            _show(*_groups(_regroup(client, prefix, form)), as_json)
+            for prefix, form in changes:
+                status = _regroup(client, prefix, form)
+            _show(*_groups(status), as_json)
             return
         if wanted != active and not force and status["bytes_free"] < status["bytes_needed"]:
             refuse(
@@ -87,6 +90,15 @@ def key_groups(
         if not as_json:
             click.echo(f"Converted the data; clients paused for {outcome['pause_ms']:.0f} ms.")
     _show(active, wanted, as_json)
+
+
+def learned_rules(client: Client) -> str:
+    """Return the rules in effect, or "" if none was learned or this user may not see them."""
+    try:
+        active, _ = _groups(_status(client))
+    except ServerError:
+        return ""
+    return _lines(active) if active.learned else ""
 
 
 def _status(client: Client) -> dict[str, Any]:
@@ -127,7 +139,7 @@ def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
     client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))
     status = _await_regrouping(client)
     if status["error"]:
-        refuse(f"The key groups are unchanged: {status['error']}.")
+        refuse(f"The key groups are unchanged for '{prefix}': {status['error']}.")
     return status
 
 

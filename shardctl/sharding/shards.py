@@ -14,6 +14,7 @@ from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.status import parse_info, take_status
+from shardctl.sharding.key_groups import learned_rules
 from shardctl.sharding.move import AUTO_IS_OFF, Job, cancellable, is_auto, watch
 
 
@@ -59,6 +60,8 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             click.get_current_context().exit(EXIT_NO)
         if was_auto:
             click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
+        if action == "add" and wanted == 1 + (number or 1) and not as_json:
+            _show_placement(client)
         moved = watch(client, lambda: _moves(client), cancelled, quiet=as_json)
         found = _figures(client)
         has_file = _has_config_file(client)
@@ -80,6 +83,15 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
 
 def _has_config_file(client: Client) -> bool:
     return bool(parse_info(str(client.call("INFO", "server"))).get("config_file"))
+
+
+def _show_placement(client: Client) -> None:
+    """Show what the server has concluded from its traffic, before splitting its only shard."""
+    if rules := learned_rules(client):
+        click.echo(f"These rules keep related keys on one shard:\n{rules}")
+    if warning := _figures(client).get("warning"):
+        advice = "'shardctl doctor' names the keys, and 'shardctl config set shards 1' goes back"
+        click.echo(f"Warning: this may be slower than one shard: {warning}. {advice}.", err=True)
 
 
 def _figures(client: Client) -> dict[str, Any]:

@@ -107,6 +107,7 @@ LONG = [
         "integration",
         """acl_paths address_space aof_loading appendonly blocked_acl broken_links cluster crashes
         debug directory_ownership dump every_write full_disk late_subscriptions manual message_order
+        learned_split
         migrate module_libraries moving_in new_commands one_clock output_limits polling pubsub
         redis_json_aof regrouping released script_limit script_processes search_queries
         shardis_command shared_state slowlog_blame startup_traps timeseries tls

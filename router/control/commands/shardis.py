@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.upgrade_old import Upgrade
     from router.control.replication.role import Replication
+    from router.control.shape.placement import Placement
     from router.control.shape.reshaper import Reshaper
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.resizing.resizer import Resizer
@@ -158,9 +159,12 @@ async def shardis_slot_memory(call: Call, moves: SlotMover) -> None:
 
 
 @admin_command("SHARDIS|SHARDS", arity=2, flags=DATA)
-async def shardis_shards(call: Call, resizer: Resizer, reshaper: Reshaper) -> None:
+async def shardis_shards(
+    call: Call, resizer: Resizer, reshaper: Reshaper, placement: Placement
+) -> None:
     """Return the shard count and the progress of a resize as JSON."""
-    _reply_json(call.reply, {**resizer.figures(), "shape": reshaper.figures()})
+    figures = {**resizer.figures(), "warning": placement.warning, "shape": reshaper.figures()}
+    _reply_json(call.reply, figures)
 
 
 @admin_command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA)

@@ -1,0 +1,66 @@
+"""Learns key groups from the live traffic before an operator splits a server's only shard.
+
+Once there are several shards, new rules need a restart. The operator's count and rules always
+stand, so a split that would slow the traffic down only gets a warning.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, replace
+from typing import Final
+
+from protocol.slots import active_groups
+from router.common.log import logger
+from router.config import Config
+from router.control.shape.meter import Meter
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
+from router.shape.advisor import thinned
+from router.shape.learning import learn_groups, prune_groups
+from router.shape.policy import split_warning
+from router.shape.traffic import Request, Sample
+
+TICK_SECONDS: Final = 0.5
+TICKS: Final = 4
+"""Sampling ends after the first tick if that had no request."""
+
+
+@dataclass(eq=False, repr=False)
+class Placement:
+    _config: Config
+    _supervisor: Supervisor
+    _meter: Meter
+    _regrouping: Regrouping
+    warning: str = ""  # why the last resize may slow the sampled traffic down; it names no key
+
+    async def prepare(self, count: int) -> bool:
+        """Get ready for `count` shards, and return whether the key groups have changed."""
+        self.warning, config = "", self._config
+        if not len(self._supervisor.shards) == 1 < count or config["cluster-enabled"]:
+            return False
+        if config["replicaof"] or (sample := await self._sample()) is None:
+            return False
+        before = groups = active_groups()
+        if self._regrouping.may_learn:
+            groups = learn_groups(sample, prune_groups(sample, groups))
+        if groups != before:
+            try:
+                await self._regrouping.regroup(groups)
+            except RegroupError as error:
+                logger.warning("Splitting without the learned key groups: %s", error)
+        self.warning = split_warning(sample, active_groups(), count)
+        if self.warning:
+            logger.warning("%d shards may be slower than one: %s", count, self.warning)
+        return active_groups() != before
+
+    async def _sample(self) -> Sample | None:
+        requests: list[Request] = []
+        sample = await self._meter.sample(TICK_SECONDS)  # this starts the shard's sampler
+        for _ in range(TICKS):
+            await asyncio.sleep(TICK_SECONDS)
+            sample = await self._meter.sample(TICK_SECONDS)
+            requests += sample.requests if sample else ()
+            if not requests:
+                return None
+        return sample and replace(sample, requests=thinned(requests))

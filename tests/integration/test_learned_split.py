@@ -1,0 +1,69 @@
+"""An operator's split learns key groups from the live traffic first."""
+
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support.durable import LOGGED, ours, started
+from tests.support.key_groups import rules_of
+from tests.support.replicas import PATIENCE_SECONDS, call, info
+from tests.support.resp_client import integer
+from tests.support.shardctl import shardctl
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+ADD_JOB = "return redis.call('LPUSH', KEYS[2], redis.call('INCR', KEYS[1]))"
+QUEUE = "shop:mail:id", "shop:mail:wait"
+
+
+@contextlib.contextmanager
+def cache_beside_queue(server):
+    is_over, jobs = threading.Event(), []
+
+    def run():
+        with server.client(PATIENCE_SECONDS) as client:
+            while not is_over.wait(0.01):
+                cache = [("SET", f"page:{len(jobs) % 20}:{at}", at) for at in range(50)]
+                jobs.append(client.pipeline([*cache, ("EVAL", ADD_JOB, 2, *QUEUE)])[-1])
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(run)
+        try:
+            yield jobs
+        finally:
+            is_over.set()
+            running.result()
+    assert jobs == [integer(count + 1) for count in range(len(jobs))]
+
+
+def test_the_rules_are_shown_and_survive_a_restart_with_another_count(tmp_path):
+    with started(ours(tmp_path, *LOGGED, shards=1)) as server, cache_beside_queue(server) as jobs:
+        done = shardctl(server, "shards", "add", 3)
+        assert done.returncode == 0, done
+        assert "key-group shop:mail: 2  (learned)" in done.stdout
+        assert "slower" not in done.stderr
+        rules = rules_of(server)
+    with started(ours(tmp_path, *LOGGED, shards=3)) as server:
+        assert rules_of(server) == rules
+        assert call(server, "EVAL", ADD_JOB, 2, *QUEUE) == integer(len(jobs) + 1)
+
+
+def test_the_operators_rules_and_count_stand_despite_a_warning(tmp_path):
+    with started(ours(tmp_path, "--key-group", "none", shards=1)) as server:
+        rules = rules_of(server)
+        with cache_beside_queue(server):
+            done = shardctl(server, "shards", "add")
+        assert done.returncode == 0, done
+        assert "of requests would depend on other shards" in done.stderr
+        assert rules_of(server) == rules
+        assert "shard1" in info(server, "shards")
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_several_rules_are_added_at_once(tmp_path, shards):
+    with started(ours(tmp_path, shards=shards)) as server:
+        words = "key-groups", "add", *["--next-start"] * (shards > 1), "a:", 2, "b:"
+        assert shardctl(server, *words).returncode == 2
+        done = shardctl(server, *words, "{x}")
+        assert {"key-group a: 2", "key-group b: {x}"} <= set(done.stdout.splitlines())
