@@ -1,6 +1,7 @@
-"""A group of 0.5.0 keeps its shared configuration through a rolling upgrade, and back.
+"""A group of an earlier release keeps its shared configuration through a rolling upgrade, and back.
 
-That release is built from the git history, unless SHARDIS_GROUP_RELEASE_0_5 names a built tree.
+That release is built from the git history, unless SHARDIS_GROUP_RELEASE_0_5 or _0_6 names a built
+tree.
 """
 
 from __future__ import annotations
@@ -12,20 +13,59 @@ import pytest
 
 from tests.integration.test_upgrade_from_release import build
 from tests.sentinel.fleet import Fleet, Process
-from tests.sentinel.groups import Group
+from tests.sentinel.groups import Group, wipe
 from tests.sentinel.test_shared_config import ON, info, logs_in, settle
 
 pytestmark = [pytest.mark.distributed, pytest.mark.slow]
 
 
-def test_an_edit_that_comes_with_the_upgrade_is_shared_once_all_have_it(tmp_path, monkeypatch):
-    tree = os.environ.get("SHARDIS_GROUP_RELEASE_0_5") or build("a2d881f3", tmp_path)
+@pytest.fixture
+def upgraded(release, tmp_path, monkeypatch):
+    """The set of servers that run this tree at their next start. The others run `release`."""
+    commit = {"0_5": "a2d881f3", "0_6": "572bbd0a"}[release]
+    tree = os.environ.get(f"SHARDIS_GROUP_RELEASE_{release}") or build(commit, tmp_path)
     current, upgraded = Process.command, set()
 
     def command(one):
         old = ["env", f"PYTHONPATH={tree}", sys.executable, "-m", "shardis", str(one.file)]
         return current(one) if one.is_sentinel or one in upgraded else old
 
+    monkeypatch.setattr(Process, "command", command)
+    return upgraded
+
+
+@pytest.mark.parametrize("release", ["0_6"])
+def test_a_user_that_0_6_0_took_from_the_files_goes_with_the_upgrade(upgraded):
+    def roll(change):
+        for server in settle(group)[::-1]:
+            server.process.terminate()
+            server.process.wait(120)
+            change(server)
+            server.start(wait=False)
+            settle(group)
+        group.until(lambda: all(info(one)["shared_config"] == "ok" for one in group.servers))
+        return [logs_in(one, "guest", "g") for one in group.servers]
+
+    def add_guest(server):
+        server.file.write_text(f"{texts[server]}\nuser guest on >g\n")
+
+    def replace_machine(server):
+        wipe(server)
+        server.file.write_text(texts[server])
+
+    with Fleet() as fleet:
+        group = Group(fleet, lines=[(*ON, "handover-on-sigterm yes")] * 3)
+        texts = {one: one.file.read_text() for one in group.servers}
+        assert roll(add_guest) == roll(replace_machine) == [True] * 3
+        assert group.servers[0].ask("ACL SETUSER app on >a") == "OK"
+        assert roll(upgraded.add) == [False] * 3
+        assert roll(add_guest) == [True] * 3
+        assert roll(replace_machine) == [False] * 3
+        assert all(logs_in(one, "app", "a") for one in group.servers)
+
+
+@pytest.mark.parametrize("release", ["0_5", "0_6"])
+def test_an_edit_that_comes_with_the_upgrade_survives_a_downgrade(upgraded):
     def restart(server, line=""):
         server.process.terminate()
         server.process.wait(120)
@@ -39,7 +79,6 @@ def test_an_edit_that_comes_with_the_upgrade_is_shared_once_all_have_it(tmp_path
     def timeouts():
         return [int(one.ask("CONFIG GET timeout")[1]) for one in order]
 
-    monkeypatch.setattr(Process, "command", command)
     with Fleet() as fleet:
         group = Group(fleet, lines=[(*ON, "user app on >first", "handover-on-sigterm yes")] * 3)
         order = settle(group)[::-1]

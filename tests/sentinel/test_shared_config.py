@@ -131,10 +131,9 @@ def test_changes_reach_every_member_and_survive_failures(fleet):
         one.crash()
         one.file.write_text(one.file.read_text() + "\ntimeout 500\n")
         one.start(wait=False)
-    group.until(
-        lambda: "set timeout" in json.loads((b.directory / SHARED_FILE).read_text())["entries"]
-    )
     group.until(lambda: all(info(one)["shared_config"] == "ok" for one in group.servers))
+    assert [one.ask("CONFIG GET timeout")[1] for one in (a, b, c)] == ["500"] * 3
+    assert "set timeout" not in json.loads((b.directory / SHARED_FILE).read_text())["entries"]
 
 
 def test_without_min_sync_replicas_the_one_address_revives_no_password(fleet):

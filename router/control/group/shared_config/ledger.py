@@ -11,6 +11,8 @@ merge. This module does no I/O. The keys and their values are:
     flush             no value. Its timestamp is that of the last SCRIPT FLUSH
     acl-load          no value. Its timestamp is that of the last ACL LOAD, after which a user
                       without entries does not exist
+    retired SUBJECT   a hash of the subject's entries. While it matches, members ignore those
+                      entries and follow their files (see local_values.py)
     settled           no value. All servers have stored the changes up to its timestamp
 """
 
@@ -27,6 +29,7 @@ LOGIN: Final = "login "
 SCRIPT: Final = "script "
 FLUSH: Final = "flush"
 ACL_LOAD: Final = "acl-load"
+RETIRED: Final = "retired "
 SETTLED: Final = "settled"
 
 REMOVED: Final = "~"

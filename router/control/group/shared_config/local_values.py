@@ -1,9 +1,9 @@
 """Tracks the values that a member's config and ACL files give to that member alone. No I/O.
 
-1. Only commands write to the ledger, the map that a sentinel group shares.
+1. Only commands are shared. Where none applies, each member follows its own files.
 2. A value that differs from what the member last read or wrote in its files is *local*. It
    overrides the ledger on that member, until the ledger has a newer entry for its subject.
-3. A local value enters the ledger once it is in effect on every member, so that changes nothing.
+3. Once a local value is in every member's files, it *retires* the command that it overrides.
 
 A *subject* is "set DIRECTIVE", "user NAME", or LOGIN for masteruser and masterauth together. A
 local value is dated by the ledger on the member's own volume. After an old volume is restored,
@@ -22,9 +22,13 @@ from router.control.group.shared_config import users
 from router.control.group.shared_config.ledger import (
     ACL_LOAD,
     LOGIN,
+    REMOVED,
+    RETIRED,
     SETTING,
     USER,
     WEAK,
+    Entries,
+    Entry,
     Ledger,
     fingerprint,
 )
@@ -33,6 +37,8 @@ from router.control.lifecycle.runtime_state import as_text
 
 SETTINGS: Final = scopes.SHARED.difference(scopes.LOGIN)
 DEFAULTS: Final = {name: as_text(name, BY_NAME[name].default_value()) for name in SETTINGS}
+COMMAND_STAMP_MIN: Final = 100_000
+"""Commands are dated by the clock. Lower timestamps are on values that 0.6.0 took from files."""
 
 
 def view_of(values: Mapping[str, Any], definitions: Mapping[bytes, Sequence[str]]) -> View:
@@ -50,6 +56,8 @@ def login_entry(login: Sequence[str]) -> tuple[str, str]:
 
 
 def subject_of(key: str) -> str:
+    if key.startswith(RETIRED):
+        return key.removeprefix(RETIRED)
     if key.startswith(USER):
         return key.rpartition(" ")[0]
     return LOGIN if key.startswith(LOGIN) else key
@@ -62,7 +70,7 @@ def user_text(facets: users.Facets) -> str:
 def after_reading(files: View, stored: Record, ledger: Ledger) -> dict[str, Local]:
     """Return the local values, by subject, of a member that starts with `files` and `stored`."""
     new, old, written = (
-        _by_subject(view.items()) for view in (files, stored.current, stored.writing or {})
+        by_subject(view.items()) for view in (files, stored.current, stored.writing or {})
     )
     edited = [
         one
@@ -70,46 +78,90 @@ def after_reading(files: View, stored: Record, ledger: Ledger) -> dict[str, Loca
         if new.get(one) != old.get(one)
         if stored.writing is None or new.get(one) != written.get(one)
     ]
-    in_order = sorted(ledger.entries.items(), key=lambda item: item[1])  # the newest login last
-    known = _by_subject(
+    commands = in_force(ledger)
+    in_order = sorted(commands.items(), key=lambda item: item[1])  # the newest login last
+    known = by_subject(
         (key, one.value) for key, one in in_order if one.stamp != WEAK or key.startswith(USER)
     )
     local = dict(stored.local)
-    for subject, stamp in _stamps(ledger, edited).items():
+    for subject, entries in _entries_of(ledger, edited).items():
         if (unset := _unset(subject)) is None:
             continue  # a directive of another release
         before, value = old.get(subject, unset), new.get(subject, unset)
         earlier = local.pop(subject, None)
-        shared = known.get(subject, before if stamp == WEAK else unset)
+        is_commanded = _is_commanded(subject, entries)
+        shared = known.get(subject, unset if is_commanded else before)
         shared = earlier.shared if earlier else shared
-        if subject.startswith(USER):
+        if subject.startswith(USER) and is_commanded:
             texts = earlier.value if earlier else shared, before, value
             value = user_text(users.with_edit(*map(json.loads, texts)))
-        if value != shared:
-            local[subject] = Local(value, shared, stamp)
+        if value != shared or is_commanded:  # an edit that repeats a command can retire it
+            local[subject] = Local(value, shared, _latest(entries))
     return local
 
 
 def superseded(local: Mapping[str, Local], ledger: Ledger) -> list[str]:
-    """Return the subjects in `local` that the group has set since. O(ledger), if there are any."""
-    stamps = _stamps(ledger, local) if local else {}
-    return [subject for subject, stamp in stamps.items() if stamp > local[subject].stamp]
+    """Return the subjects in `local` that the group has set or retired since. O(ledger)"""
+    found = _entries_of(ledger, local)
+    return [one for one, entries in found.items() if _latest(entries) > local[one].stamp]
 
 
-def share(local: Mapping[str, Local], ledger: Ledger) -> None:
-    """Make these local values the group's."""
+def retired(ledger: Ledger) -> set[str]:
+    """Return the subjects that the ledger mentions, but to which no command applies. O(ledger)"""
+    candidates = (
+        subject_of(key)
+        for key, (stamp, _) in ledger.entries.items()
+        if key.startswith(RETIRED) or WEAK < stamp < COMMAND_STAMP_MIN
+    )
+    found = _entries_of(ledger, (one for one in candidates if _unset(one) is not None))
+    return {one for one, entries in found.items() if not _is_commanded(one, entries)}
+
+
+def in_force(ledger: Ledger) -> Entries:
+    """Return the ledger's entries without those of retired subjects. O(ledger)"""
+    if not (ignored := retired(ledger)):
+        return dict(ledger.entries)
+    return {key: one for key, one in ledger.entries.items() if subject_of(key) not in ignored}
+
+
+def agree(ledger: Ledger, subject: str, local: Local, *, is_in_files: bool) -> None:
+    """End a local value that is in effect on every member.
+
+    If it is not in all their files, part of a command still applies, such as the revocation of a
+    password that the files list. That command's entry is then amended instead of retired.
+    """
+    entries = _entries_of(ledger, [subject])[subject]
+    is_commanded = _is_commanded(subject, entries)
     # Without a clock, the entries get the earliest possible timestamps, so a command that is in
     # flight on another member wins.
-    draft, known = Ledger(lambda: 0, ledger.entries), users.users_in(ledger)
-    for subject, one in sorted(local.items()):
-        if subject.startswith(USER):
-            name, facets = subject.removeprefix(USER), map(json.loads, (one.shared, one.value))
-            users.record_change(draft, name, known.get(name, {}), *facets, is_in_file=True)
-        elif subject == LOGIN:
-            draft.put(*login_entry(json.loads(one.value)))
-        else:
-            draft.put(subject, one.value)
+    draft = Ledger(lambda: 0, entries)
+    # Retired entries are updated too, because releases up to 0.6.0 still apply them.
+    if subject == LOGIN:
+        draft.put(*login_entry(json.loads(local.value)))
+    elif subject in entries:
+        draft.put(subject, local.value)
+    elif entries.keys() - {RETIRED + subject}:
+        name, facets = subject.removeprefix(USER), map(json.loads, (local.shared, local.value))
+        known = users.users_in(draft).get(name, {})
+        users.record_change(draft, name, known, *facets, is_in_file=True)
+    if is_in_files or not is_commanded:
+        draft.trim()
+        draft.put(RETIRED + subject, fingerprint(_changes(draft.entries)))
     ledger.merge(draft.entries)
+
+
+def rebase_user(ledger: Ledger, name: str, facets: users.Facets) -> users.Facets:
+    """Replace a retired user's entries with `facets`, as the base for a command. Return them."""
+    entries = _entries_of(ledger, [USER + name])[USER + name]
+    known = users.by_user((key, one.value) for key, one in entries.items()).get(name, {})
+    base, stamp = dict.fromkeys(known, REMOVED) | facets, _latest(entries) + 1
+    ledger.merge({users.key_of(name, facet): Entry(stamp, x) for facet, x in base.items()})
+    return base
+
+
+def value_in(files: Mapping[str, str], subject: str) -> str | None:
+    """Return a subject's value in the result of `by_subject`, or None if it is unknown."""
+    return files.get(subject, _unset(subject))
 
 
 def _unset(subject: str) -> str | None:
@@ -119,18 +171,31 @@ def _unset(subject: str) -> str | None:
     return json.dumps(("", "")) if subject == LOGIN else DEFAULTS.get(subject.removeprefix(SETTING))
 
 
-def _by_subject(items: Iterable[tuple[str, str]]) -> dict[str, str]:
+def by_subject(items: Iterable[tuple[str, str]]) -> dict[str, str]:
     pairs = list(items)
     values = {subject_of(key): text for key, text in pairs if key.startswith((SETTING, LOGIN))}
     found = users.by_user(pairs)
     return values | {USER + name: user_text(users.effective(one)) for name, one in found.items()}
 
 
-def _stamps(ledger: Ledger, subjects: Iterable[str]) -> dict[str, int]:
-    """Return when the group last set each subject. ACL LOAD sets every user."""
-    loaded_at, _ = ledger.entries.get(ACL_LOAD, (WEAK, ""))
-    stamps = {one: loaded_at if one.startswith(USER) else WEAK for one in subjects}
-    for key, entry in ledger.entries.items():
-        if (subject := subject_of(key)) in stamps:
-            stamps[subject] = max(stamps[subject], entry.stamp)
-    return stamps
+def _entries_of(ledger: Ledger, subjects: Iterable[str]) -> dict[str, Entries]:
+    """Return the entries that concern each subject. ACL LOAD concerns every user."""
+    found = {one: ledger.select([ACL_LOAD] * one.startswith(USER)) for one in subjects}
+    for key, entry in ledger.entries.items() if found else ():
+        if (subject := subject_of(key)) in found:
+            found[subject][key] = entry
+    return found
+
+
+def _latest(entries: Entries) -> int:
+    return max((one.stamp for one in entries.values()), default=WEAK)
+
+
+def _changes(entries: Entries) -> Entries:
+    return {k: one for k, one in entries.items() if one.stamp != WEAK and not k.startswith(RETIRED)}
+
+
+def _is_commanded(subject: str, entries: Entries) -> bool:
+    # A hash, unlike a timestamp, cannot hide a concurrent command from a member with a slow clock.
+    changes, (_, retired_hash) = _changes(entries), entries.get(RETIRED + subject, (WEAK, ""))
+    return _latest(changes) >= COMMAND_STAMP_MIN and fingerprint(changes) != retired_hash

@@ -11,7 +11,7 @@ exchanging JSON objects in SHARDIS SHARE commands:
 Servers with equal ledgers can still differ, for example if one of them cannot apply a setting. So
 step 1 also compares the users and settings in effect, called the `view`. If only the views differ,
 the peer replies with its own, and we report the differences in INFO. It also carries the `claims`
-(claims.py).
+(claims.py), and asks which of our `edited` values the peer has `in_files` (local_values.py).
 """
 
 from __future__ import annotations
@@ -73,7 +73,8 @@ class Peer:
     is_slow: bool = False
     error: str = ""
     differences: list[str] = field(default_factory=list)  # users and settings that differ from ours
-    view: tuple[str, dict[str, str]] | None = None  # with the ledger digest that both sides had
+    # The ledger digest that both sides had, the peer's view, and which of our edits its files have.
+    view: tuple[str, dict[str, str], set[str]] | None = None
     claims: Known = field(default_factory=dict)  # as of round `answered`
     task: asyncio.Task[None] | None = None
 
@@ -226,7 +227,8 @@ class Peers:
         digest, view, was_changing = ledger.digest, state.view(), self._is_changing()
         own = {self._claims.id: self._claims.own}
         reply = await self._share(
-            peer, {"digest": digest, "view": fingerprint(view), "claims": own}
+            peer,
+            {"digest": digest, "view": fingerprint(view), "claims": own, "edited": [*state.local]},
         )
         claims = parse_claims(reply.get("claims", {}))  # 0.4.0 has none
         peer.is_primary, peer.link = bool(reply["is_primary"]), str(reply["link"])
@@ -241,7 +243,8 @@ class Peers:
             keys = {key for key in view.keys() ^ theirs.keys() if key.startswith(USER)}
             keys.update(key for key in view.keys() & theirs.keys() if view[key] != theirs[key])
             # Each member may have a login of its own.
-            peer.differences, peer.view = sorted(keys - {LOGIN}), (digest, theirs)
+            peer.differences = sorted(keys - {LOGIN})
+            peer.view = digest, theirs, set(reply.get("in_files", ()))  # 0.6.0 does not tell
         peer.claims = claims  # only now do we have the changes of those that were released
         return bool(reply["is_stored"])
 

@@ -177,8 +177,10 @@ class Sharing:
                     f"them in that file and in {MEMBER_FILE} too. Otherwise, delete both files"
                 )
             self._apply_at_start()
-        if state.local:
-            logger.warning("The edited files apply to this member alone: %s", labels(state.local))
+        if state.overrides:
+            logger.warning(
+                "The edited files apply to this member alone: %s", labels(state.overrides)
+            )
         apply_diagnosis(config.values)
         await self._store()
 
@@ -238,7 +240,7 @@ class Sharing:
             while True:
                 if self._has_role and not self._joined_in:
                     self._joined_in, next_round = self.peers.round + 1, 0.0
-                if self._share_agreed():
+                if self._retire_agreed():
                     next_round = 0.0
                 if listed := self._config["sentinel-servers"]:  # a member may have been replaced
                     self.peers.set_addresses(endpoints_of(listed))
@@ -266,13 +268,13 @@ class Sharing:
             for task in self._tasks:
                 task.cancel()
 
-    def _share_agreed(self) -> bool:
-        """Give the group the local values that all members have. Return whether there were any."""
+    def _retire_agreed(self) -> bool:
+        """End the local values that all members have. Return whether there were any."""
         state, members = self.state, self._members
         if not (state.local and members and self._is_informed) or self._changes:
             return False
-        views = [one.view[1] for one in members if one.view and one.view[0] == state.ledger.digest]
-        return len(views) == len(members) and state.share_agreed(views)
+        views = [one.view[1:] for one in members if one.view and one.view[0] == state.ledger.digest]
+        return len(views) == len(members) and state.retire_agreed(views)
 
     async def _discover(self) -> None:
         while True:
@@ -336,8 +338,8 @@ class Sharing:
             yield f"this member cannot store the shared configuration: {self._store_error}"
         if rejected := self._applier.rejected:
             yield f"this member cannot apply {labels(SETTING + name for name in rejected)}"
-        if state.local and self._members:
-            yield f"this member's edited file differs in {labels(state.local)}"
+        if state.overrides and self._members:
+            yield f"this member's edited file differs in {labels(state.overrides)}"
         if not state.accepts(state.login):
             yield "the ACL users reject this member's masteruser and masterauth"
         if self._config["min-sync-replicas"] and not self._wants_quorum:
@@ -671,6 +673,7 @@ class Sharing:
                 raise CommandError(FOREIGN.encode())
             entries = parse_entries(request.get("entries", {}))
             claims = parse_claims(request.get("claims", {}))
+            edited = list(map(str, request.get("edited", ())))
             reply["entries"] = state.ledger.select(request.get("wants", ()))
         except (RecursionError, TypeError, ValueError):
             raise CommandError(MALFORMED) from None
@@ -689,6 +692,7 @@ class Sharing:
             reply["index"] = state.ledger.index()
         elif "view" in request and request["view"] != fingerprint(view := state.view()):
             reply["view"] = view
+        reply["in_files"] = state.matching_files(edited)
         reply["is_primary"] = self._replication.primary is None and self._is_informed
         reply["link"] = self._replication.replicator.status.link.local_address
         reply["claims"] = self._claims.known()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -80,7 +80,8 @@ class SharedState:
         self.revocations = 0  # how many changes on this server may have invalidated a login
         self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
-        self._adopted: Entries = {}
+        self._adopted: Entries = {}  # the entries in force
+        self._retired = local_values.retired(self.ledger)
         self._view: dict[str, str] | None = None
         self._user_hashes: dict[tuple[str, ...], str] = {}  # by definition
         self._setting_hashes: dict[str, tuple[object, str]] = {}  # name -> (value, hash)
@@ -97,23 +98,37 @@ class SharedState:
     def _users_in_files(self) -> set[str]:
         return set(users.by_user(self.record.current.items()))
 
-    def share_agreed(self, views: Sequence[Mapping[str, str]]) -> bool:
-        """Give the group the local values that all members have. Return whether there were any.
+    def _in_files(self, subjects: Collection[str]) -> dict[str, str]:
+        files = local_values.by_subject(self.record.current.items()) if subjects else {}
+        return {x: text for x in subjects if (text := local_values.value_in(files, x)) is not None}
 
-        `views` has each other member's `view`, taken while its ledger was equal to this one.
+    def matching_files(self, subjects: Collection[str]) -> list[str]:
+        """Return those `subjects` whose value in effect is the one in this member's files."""
+        return [x for x, text in self._in_files(subjects).items() if text == self._in_effect(x)]
+
+    @property
+    def overrides(self) -> list[str]:
+        """The subjects in which an edit makes this member differ from the group."""
+        return [subject for subject, one in self.local.items() if one.value != one.shared]
+
+    def retire_agreed(self, others: Sequence[tuple[Mapping[str, str], Collection[str]]]) -> bool:
+        """End the local values that all members have. Return whether there were any.
+
+        `others` has each other member's `view` and `matching_files`, taken while its ledger was
+        equal to this one.
         """
-        own = self.view()
-        agreed = {
-            subject: one
-            for subject, one in self.local.items()
-            if all(view.get(subject) == own.get(subject) for view in views)
-            if self._in_effect(subject) == one.value
-        }
+        own, filed = self.view(), set(self.local).intersection(*(names for _, names in others))
+        filed = set(self.matching_files(filed))
+        agreed = [
+            subject
+            for subject in filed.union(self.overrides)
+            if all(view.get(subject) == own.get(subject) for view, _ in others)
+            if self._in_effect(subject) == self.local[subject].value
+        ]
+        for one in agreed:
+            local_values.agree(self.ledger, one, self.local.pop(one), is_in_files=one in filed)
         if agreed:
-            logger.info("All members have the same values, now the group's: %s", labels(agreed))
-            local_values.share(agreed, self.ledger)
-            for subject in agreed:
-                del self.local[subject]
+            logger.info("All members have the same edit of %s", labels(agreed))
             self._refresh()
         return bool(agreed)
 
@@ -139,7 +154,10 @@ class SharedState:
         return [b"reset", *map(bytes_of, definition or ())]
 
     def has_record_of(self, user: bytes) -> bool:
-        return text_of(user) in users.users_in(self.ledger)
+        return text_of(user) in self._commanded_users()
+
+    def _commanded_users(self) -> dict[str, users.Facets]:
+        return users.by_user((key, entry.value) for key, entry in self._adopted.items())
 
     def begin_writing(self) -> None:
         """Note in `self.record` what CONFIG REWRITE or ACL SAVE is about to write.
@@ -164,7 +182,9 @@ class SharedState:
 
     def record_load(self) -> None:
         """After ACL LOAD, make this server's users the only ones on every member."""
-        local = (one.removeprefix(USER) for one in self.local if one.startswith(USER))
+        local = (
+            one.removeprefix(USER) for one in (*self.local, *self._retired) if one.startswith(USER)
+        )
         self.record_users([*self._acl.users, *map(bytes_of, local)])
         self.ledger.put(ACL_LOAD, "")
         self._refresh(is_in_effect=True)
@@ -175,7 +195,7 @@ class SharedState:
 
         `definitions` maps each username to its ACL rules.
         """
-        known = users.users_in(self.ledger)
+        known = self._commanded_users()
         return [
             name
             for name, definition in sorted((text_of(a), b) for a, b in definitions.items())
@@ -205,6 +225,8 @@ class SharedState:
             self.revocations += users.loses_access(before, after)
             if local := self.local.get(USER + name):
                 before = json.loads(local.shared)
+            if USER + name in self._retired:
+                known[name] = local_values.rebase_user(self.ledger, name, before)
             users.record_change(
                 self.ledger, name, known.get(name, {}), before, after, is_in_file=name in in_files
             )
@@ -247,13 +269,17 @@ class SharedState:
 
     def _refresh(self, *, is_in_effect: bool = False) -> None:
         self.ledger.trim()
-        if ended := local_values.superseded(self.local, self.ledger):
-            logger.warning("The group's newer values replace the files' for %s", labels(ended))
+        retired, self._retired = self._retired, local_values.retired(self.ledger)
+        ended = local_values.superseded(self.local, self.ledger)
+        if replaced := set(ended).intersection(self.overrides) - self._retired:
+            logger.warning("The group's newer values replace the files' for %s", labels(replaced))
         for subject in ended:
             del self.local[subject]
-        adopted, self._adopted, self._view = self._adopted, dict(self.ledger.entries), None
+        adopted, self._adopted, self._view = self._adopted, local_values.in_force(self.ledger), None
         if is_in_effect:
             return
+        for subject, value in self._in_files(self._retired - retired.difference(ended)).items():
+            self._note_due(subject, value)
         for key, entry in self._adopted.items():
             if adopted.get(key) != entry:
                 self._note_due(key, entry.value)
@@ -283,10 +309,13 @@ class SharedState:
         """
         due, messages = self.due, []
         if due.users:
-            known = users.by_user((key, entry.value) for key, entry in self._adopted.items())
+            known = self._commanded_users()
+            files = self._in_files(self._retired.intersection(USER + name for name in due.users))
             for name in due.users:
                 if local := self.local.get(USER + name):
                     known[name] = json.loads(local.value)
+                elif USER + name in files:
+                    known[name] = json.loads(files[USER + name])
                 elif ACL_LOAD in self._adopted:
                     known.setdefault(name, {})
             changes = (self._adopt_user(name, known[name]) for name in due.users if name in known)
@@ -295,6 +324,8 @@ class SharedState:
         if due.login:
             due.login = False
             shared = [one for one, stamp in _logins_in(self._adopted) if stamp != WEAK]
+            if LOGIN in self._retired:
+                shared = [tuple(json.loads(self._in_files([LOGIN])[LOGIN]))]
             if local := self.local.get(LOGIN):
                 shared.insert(0, tuple(json.loads(local.value)))
             if login := next(filter(self.accepts, shared), None):
@@ -374,7 +405,7 @@ class SharedState:
         """
         loaded = self._config.loaded
         in_file = loaded["masteruser"], loaded["masterauth"]
-        former = (one for one, _ in _logins_in(self._adopted))
+        former = (one for one, _ in _logins_in(self.ledger.entries))
         return list(dict.fromkeys([self.login, *self._hinted, *former, in_file]))
 
     def hint_logins(self, entries: Entries) -> None:

@@ -99,7 +99,7 @@ def test_an_edit_of_a_rewritten_file_counts_and_so_does_reverting_it():
     text = b.file.read_text()
     for hz in 50, 20:
         roll([a, b], text.replace("hz 20", f"hz {hz}"))
-        assert a.state.ledger.entries["set hz"].value == str(a.config["hz"]) == str(hz)
+        assert [(one.config["hz"], one.state.local) for one in (a, b)] == 2 * [(hz, {})]
 
 
 def test_an_edit_loses_only_to_the_changes_that_its_member_has_missed(caplog):

@@ -98,7 +98,8 @@ def settle(*members):
     """Exchange ledgers and views, as the whole group does periodically."""
     for one in members:
         meet(*members)
-        one.state.share_agreed([other.state.view() for other in members if other is not one])
+        others = [other.state for other in members if other is not one]
+        one.state.retire_agreed([(x.view(), x.matching_files(one.state.local)) for x in others])
     meet(*members)
 
 
@@ -184,7 +185,7 @@ def test_an_unchanged_file_changes_nothing(rewrites):
     assert a.state.stale_users == ["app"]
 
 
-def test_an_edit_changes_only_what_was_edited_and_is_shared_once_every_member_has_it():
+def test_an_edit_changes_only_what_was_edited_and_ends_once_every_member_has_it():
     members = a, b, c = [Member(name) for name in "abc"]
     a.set_user("app", "<a1 >a2")
     a.set("hz", "30")
@@ -202,13 +203,13 @@ def test_an_edit_changes_only_what_was_edited_and_is_shared_once_every_member_ha
     assert not any(one.state.local for one in members)
     b.restart(FILE, wipe=True)
     settle(*members)
-    assert (b.config["hz"], b.config["timeout"], b.accepts("new", "n")) == (50, 7, True)
+    assert (b.config["hz"], b.config["timeout"], b.accepts("new", "n")) == (20, 7, False)
     assert b.acl.permits(b"app", [b"SET", b"k", b"v"])
     assert (b.accepts("app", "a1"), b.accepts("app", "a2")) == (False, True)
     b.restart(edited)
     roll(members, edited.replace("user new on >n\n", "").replace("hz 50", ""))
-    assert [(x.config["hz"], b"new" in x.acl.users, x.state.local) for x in members] == 3 * [
-        (10, False, {})
+    assert [(x.config["hz"], b"new" in x.acl.users, x.state.overrides) for x in members] == 3 * [
+        (10, False, [])
     ]
 
 
