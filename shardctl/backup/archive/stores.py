@@ -206,7 +206,8 @@ class S3Store:
         self._bucket, _, self._prefix = f"{self._url}/".removeprefix(S3).partition("/")
         self._errors = Boto3Error, BotoCoreError, ClientError, HTTPError
         self._transfer = TransferConfig(max_concurrency=4)
-        self._client = self._first_client = self._connect()
+        self._client = self._connect()
+        self._other_client: Any = None  # differs in whether it sends checksums
 
     def _connect(self, **options: str) -> Any:
         import boto3
@@ -216,7 +217,8 @@ class S3Store:
         known = {name: value for name, value in options.items() if name in Config.OPTION_DEFAULTS}
         config = Config(connect_timeout=5, read_timeout=30, retries={"mode": "standard"}, **known)
         with _request(self, "", ValueError, *self._errors):
-            return boto3.Session().client("s3", config=config)
+            region = os.environ.get("AWS_REGION") or None  # boto3 reads only AWS_DEFAULT_REGION
+            return boto3.Session(region_name=region).client("s3", config=config)
 
     def __str__(self) -> str:
         return self._url
@@ -262,17 +264,29 @@ class S3Store:
 
         Return the object's size and ETag as one string.
         """
-        client, key = self._client, self._prefix + name
+        client, other = self._client, self._other_client
+        try:
+            return self._upload(client, name, file)
+        except StoreError as error:
+            # By default boto3 sends a checksum, which S3 Object Lock requires. Other S3 services
+            # reject it, each with its own error, or store its aws-chunked framing with the data.
+            other = other or self._connect(request_checksum_calculation="when_required")
+            self._client, self._other_client = client, other
+            try:
+                stamp = self._upload(other, name, file)
+            except StoreError as second:
+                if str(second) == str(error):
+                    raise
+                raise StoreError(f"{error}; on retry: {second}") from None
+        self._client, self._other_client = other, client
+        return stamp
+
+    def _upload(self, client: Any, name: str, file: Path) -> str:
         reply: dict[str, Any] = {}
         with _request(self, name, *self._errors):
-            client.upload_file(str(file), self._bucket, key, Config=self._transfer)
+            client.upload_file(str(file), self._bucket, self._prefix + name, Config=self._transfer)
             if _equals(self._read(name, reply), file):
                 return f"{file.stat().st_size} {reply.get('ETag', '').strip(QUOTE)}"
-        # By default boto3 sends a checksum, which S3 Object Lock requires. But some S3 services
-        # then store the aws-chunked framing with the data, so retry once without checksums.
-        if client is self._first_client:
-            self._client = self._connect(request_checksum_calculation="when_required")
-            return self.put(name, file)
         with contextlib.suppress(StoreError):
             self.delete(name)
         raise StoreError(f"{self}/{name}: {ALTERED}")

@@ -29,13 +29,23 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body[:sent])
 
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        path, objects = self.path.partition("?")[0], self.server.objects
+        parts = sorted(name for name in objects if name.startswith(f"{path}?"))
+        objects[path] = b"".join(map(objects.pop, parts))
+        self.reply(200, b"<Result><UploadId>1</UploadId></Result>")
+
     def do_PUT(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         has_checksum = any("checksum" in name.lower() for name in self.headers)
+        self.server.signatures.append(self.headers["Authorization"])
+        if status := self.server.refusals.get(has_checksum):
+            return self.reply(status, b"<Error><Code>InvalidArgument</Code></Error>")
         if self.server.framing == "always" or (self.server.framing and has_checksum):
             body = b"%x\r\n%b\r\n0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n" % (len(body), body)
         self.server.objects[self.path] = body
-        self.reply(200)
+        return self.reply(200, ETag='"1"')
 
     def do_DELETE(self):
         self.server.objects.pop(self.path, None)
@@ -59,6 +69,7 @@ def s3(monkeypatch):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.objects, server.breaks, server.etags = {"/bucket/a": DATA}, [], []
         server.framing, server.has_ranges = "", True
+        server.refusals, server.signatures = {}, []  # the former by whether a checksum is sent
         use_s3_endpoint(monkeypatch, server.server_port)
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
@@ -90,6 +101,36 @@ def test_an_upload_counts_only_if_it_reads_back_unchanged(s3, tmp_path):
     with pytest.raises(StoreError, match="other bytes"):
         store.put("c", file)
     assert "/bucket/c" not in s3.objects
+
+
+@pytest.mark.parametrize(("status", "copies"), [(400, 1), (501, 1), (400, 11)])  # 11: multipart
+def test_a_store_that_rejects_checksums_gets_none(s3, tmp_path, status, copies):
+    store, file, s3.refusals = S3Store("s3://bucket"), tmp_path / "file", {True: status}
+    file.write_bytes(DATA * copies)
+    store.put("b", file)
+    assert s3.objects["/bucket/b"] == DATA * copies
+    file.write_bytes(DATA)
+    s3.signatures.clear()
+    store.put("c", file)
+    assert len(s3.signatures) == 1
+
+
+def test_a_store_that_requires_checksums_keeps_them_after_an_outage(s3, tmp_path):
+    store, s3.refusals = S3Store("s3://bucket"), {True: 403, False: 400}
+    (file := tmp_path / "file").write_bytes(DATA)
+    with pytest.raises(StoreError, match="InvalidArgument"):
+        store.put("b", file)
+    s3.refusals, s3.signatures = {False: 400}, []
+    store.put("b", file)
+    assert (len(s3.signatures), s3.objects["/bucket/b"]) == (1, DATA)
+
+
+@pytest.mark.parametrize(("given", "used"), [("eu-west-3", "eu-west-3"), ("", "us-east-1")])
+def test_aws_region_overrides_the_default_region(s3, tmp_path, monkeypatch, given, used):
+    monkeypatch.setenv("AWS_REGION", given)
+    (file := tmp_path / "file").write_bytes(b"x")
+    S3Store("s3://bucket").put("b", file)
+    assert f"/{used}/s3/" in s3.signatures[0]
 
 
 def test_a_share_that_refuses_chmod_works(tmp_path, monkeypatch):
