@@ -31,6 +31,12 @@ def missing(venv):
             f"Python {found} is untested: use {oldest} to {NEWEST[0]}.{NEWEST[1]} "
             "(make PYTHON=...), or set SHARDIS_UNTESTED_PYTHON=1 to build anyway"
         )
+    if not has_glibc():
+        yield (
+            "shardis needs Linux with glibc, and does not build with musl, as on Alpine: "
+            "use a Debian-based image such as python:3.13-slim"
+        )
+        return
     if venv and not has_venv():
         yield (
             "Python has no venv module: install python3-venv (Debian: apt install python3-venv), "
@@ -50,6 +56,13 @@ def missing(venv):
                 f"{shlex.join(compiler)} can't compile a C program (Debian: apt install gcc "
                 f"libc6-dev): {error}"
             )
+
+
+def has_glibc():
+    try:
+        return (os.confstr("CS_GNU_LIBC_VERSION") or "").startswith("glibc")
+    except (AttributeError, OSError, ValueError):
+        return False
 
 
 def has_venv():

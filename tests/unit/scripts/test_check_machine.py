@@ -133,3 +133,13 @@ def test_a_python_newer_than_the_tested_ones_needs_consent(monkeypatch) -> None:
     assert f"3.{newest + 1} is untested" in problem
     monkeypatch.setenv("SHARDIS_UNTESTED_PYTHON", "1")
     assert problems(newest + 1) == []
+
+
+@pytest.mark.parametrize("error", [OSError, ValueError])  # it depends on musl's version
+def test_musl_is_refused(monkeypatch, error):
+    def confstr(name):
+        raise error(name)
+
+    monkeypatch.setattr("os.confstr", confstr)
+    (reason,) = check_machine.missing("")
+    assert "needs Linux with glibc" in reason
