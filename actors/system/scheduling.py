@@ -5,10 +5,13 @@ A process must apply them before it starts any thread.
 
 from __future__ import annotations
 
+import logging
 import os
 from typing import Final
 
 PROCESSOR_MAX: Final = 65535
+
+logger = logging.getLogger("shardis")
 
 
 def parse_cpulist(text: str) -> set[int]:
@@ -28,12 +31,15 @@ def apply_scheduling(batch: bool, cpulist: str) -> None:
     """Set the scheduling policy and CPU affinity of this process and its future threads.
 
     `batch` turns on SCHED_BATCH. `cpulist` has the CPUs to run on, such as "0,2,4-8", or is "" for
-    no change. Raises ValueError if the list is malformed, and OSError if the kernel refuses.
+    no change. Raises ValueError if the list is malformed, and OSError if the kernel refuses it.
     """
     if batch:
         # A waking process then does not preempt the running one. That adds latency, but lets more
         # requests be handled together.
-        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+        try:
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+        except OSError as error:  # as in a sandbox, or under SCHED_IDLE
+            logger.warning("Running without SCHED_BATCH, which was refused: %s", error.strerror)
     processors = parse_cpulist(cpulist)
     if processors:
         os.sched_setaffinity(0, processors)
