@@ -41,7 +41,7 @@ from router.common.daemon import become_daemon, write_pidfile
 from router.common.directory import private_directory
 from router.common.listeners import ListenError, Listeners, check_backlog
 from router.common.log import logger
-from router.common.system import startup_obstacle
+from router.common.system import startup_obstacle, unwritable_directory
 from router.config import Config
 from router.config.sizing import default_shards
 from router.control.bus.striping import stripe_new_node
@@ -158,6 +158,11 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     if obstacle := startup_obstacle():
         logger.critical("%s", obstacle)
         return 1
+    if problem := unwritable_directory(config.values):
+        if os.environ.get("SHARDIS_REQUIRE_WRITABLE_DIR") == "1":  # as in the Docker image
+            logger.critical("%s", problem)
+            return 1
+        logger.warning("%s", problem)
     log_startup(config)
     if config["cluster-member"] == "server" and not config["cluster-enabled"]:
         logger.warning(

@@ -13,7 +13,7 @@ data:
     dir /data
     appendonly yes
     # Keep this below the container's limit, to leave room for client buffers and process overhead.
-    maxmemory 3gb
+    maxmemory 2900mb
 ---
 apiVersion: v1
 kind: Service

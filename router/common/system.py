@@ -6,6 +6,7 @@ can also run the checks with `shardis-server --check-system` or `shardctl doctor
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -125,6 +126,17 @@ def open_files(machine: Machine, settings: Settings) -> str | None:
 
 def address_space_limit(machine: Machine) -> int | None:
     return machine.number(f"proc/{machine.process}/limits", "Max address space")
+
+
+def unwritable_directory(settings: Settings) -> str:
+    """Return an error message if persistence is on but `dir` is not writable, else ""."""
+    if not (settings["save"] or settings["appendonly"]) or os.access(settings["dir"], os.W_OK):
+        return ""
+    return (
+        f"User {os.geteuid()} cannot write to the data directory {settings['dir']}, so nothing can "
+        f"be saved. Run 'chown -R {os.geteuid()}' on it (for a container, on the host), run as its "
+        "owner (docker run --user), or pass --save '' --appendonly no"
+    )
 
 
 def startup_obstacle() -> str:

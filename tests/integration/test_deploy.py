@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from actors.system.footprint import advised_maxmemory, replication_bytes
 from protocol.settings.words import split_words
 from protocol.version import SHARDIS_VERSION
 from router.config import DIRECTIVES, Config
@@ -122,6 +123,15 @@ def test_the_container_takes_the_commands_of_the_redis_image(
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     wanted = shlex.split(expected.replace("CONF", "/etc/shardis/shardis.conf"))
     assert run(*shlex.split(command)).stdout.splitlines() == wanted
+
+
+@pytest.mark.parametrize("name", ["helm/shardis/values.yaml", "kubernetes/shardis.yaml"])
+def test_a_pod_s_maxmemory_is_within_our_advice(name: str) -> None:
+    text = (DEPLOY / name).read_text()
+    cpus, gigabytes = map(int, re.findall(r'limits: {cpu: "(\d+)", memory: (\d+)Gi', text)[0])
+    replication = replication_bytes({"repl-backlog-size": 64 << 20})
+    advised = advised_maxmemory(gigabytes << 30, cpus, cpus, replication)
+    assert int(re.findall(r"maxmemory:? (\d+)mb", text)[0]) << 20 <= advised
 
 
 def test_the_changelog_begins_with_this_version() -> None:

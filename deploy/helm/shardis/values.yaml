@@ -19,7 +19,7 @@ tls:
 minSyncReplicas: 0
 
 # Keep this below the memory limit, to leave room for buffers and process overhead.
-maxmemory: 3gb
+maxmemory: 2900mb
 # More lines for shardis.conf.
 config: ""
 # Use whole CPUs: the limit sets the default numbers of shards and workers.
