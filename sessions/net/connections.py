@@ -21,6 +21,7 @@ from sessions.net import tls_context
 from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer, Take
 from sessions.net.hangups import end_unread_hangups
+from sessions.net.output_guard import UNSENT_BYTES_MIN, OutputGuard
 from sessions.net.reactor import Reactor
 from sessions.net.tls_acceptor import TlsAcceptor
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -59,6 +60,7 @@ class Connections:
         self._retry_tls_at = math.inf
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
+        self.output_guard = OutputGuard()
         self.swept_at = time.monotonic()
 
     # Listening
@@ -140,6 +142,7 @@ class Connections:
         self.dispatcher.trim_idle()
         self.admission.evict_from_reserve(self.dispatcher.sessions)
         end_unread_hangups(self.dispatcher.sessions)
+        self.output_guard.check(self.dispatcher.slow_readers(UNSENT_BYTES_MIN))
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()
 

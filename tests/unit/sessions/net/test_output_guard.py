@@ -1,0 +1,30 @@
+"""Which slow readers are disconnected when memory runs out."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from sessions.net import output_guard
+
+
+@pytest.mark.parametrize(
+    ("free", "sizes", "evicted"),  # in MB of 1,000: each client's unsent output at two checks
+    [
+        (100, [(500, 500)], []),
+        (99, [(500, 500)], [0]),
+        (0, [(500, 499)], []),  # it is reading a large reply
+        (0, [(0, 500)], []),  # it has had no time to read
+        (0, [(19, 19)], []),  # something else holds the memory
+        (130, [(90, 100)], []),
+        (129, [(90, 100)], [0]),
+        (250, [(10, 400)], []),
+        (80, [(9, 9), (15, 15), (12, 12)], [1, 2]),
+    ],
+)
+def test_only_stalled_clients_go_and_only_as_many_as_needed(monkeypatch, free, sizes, evicted):
+    for name, size in ("memory_bytes", 1000), ("reserved_memory", 20), ("free_memory_bytes", free):
+        monkeypatch.setattr(output_guard, name, Mock(return_value=size << 20))
+    guard, clients = output_guard.OutputGuard(), [Mock(id=n) for n in range(len(sizes))]
+    for step in range(2):
+        guard.check({one: sizes[one.id][step] << 20 for one in clients if sizes[one.id][step]})
+    assert [one.id for one in clients if one.evict.called] == evicted
