@@ -576,7 +576,9 @@ class Worker(Host):
         page.set_worker(index, "cycles", self.reactor.cycles)
         page.set_worker(index, "cycle_us", self.reactor.cycle_ns // 1000)
         now = time.monotonic()
+        self.dispatcher.refuse_busy_reads()
         self.connections.sweep()
+        busy |= self.connections.output_guard.is_watching
         trim_links()
         if self.connections.balancer is not None:
             self.connections.balancer.poll()

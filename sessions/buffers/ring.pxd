@@ -24,6 +24,7 @@ cdef struct Pending:            # one place
     uint8_t done
     uint8_t writes              # must not be answered LOADING: it may write, or a reply has begun
     uint8_t muted               # CLIENT REPLY OFF or SKIP: nothing of it is sent
+    uint8_t only_reads          # it has no effects, so it may be answered BUSY while in flight
 
 cdef struct Ring:
     Pending *places             # owned, size (a power of two) of them
@@ -82,7 +83,7 @@ cdef inline Pending *ring_open(
     pending.commands = commands
     pending.bytes = bytes
     pending.writes = writes
-    pending.muted = False
+    pending.muted = pending.only_reads = False
     ring.tail += 1
     ring.bytes += bytes
     return pending

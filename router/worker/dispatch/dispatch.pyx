@@ -32,6 +32,7 @@ from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.bundler cimport may_follow
+from router.worker.dispatch.busy_reads cimport abandon_reads
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
 from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
@@ -62,6 +63,7 @@ cdef uint32_t FLAGS_MAY_STOP = F.BLOCKING | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_WRITES = F.WRITE | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAG_FAST = F.FAST
+cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint32_t FLAGS_READS = F.READONLY | F.NO_MANDATORY_KEYS
 
 
@@ -205,8 +207,10 @@ cdef class WorkerDispatcher(WorkerState):
             self.run_shard = shard
             self.run_start = raw
             self.run_writes = False
+            self.run_only_reads = True
         self.run_count += 1
         self.run_writes |= (spec.flags & FLAGS_WRITES) != 0
+        self.run_only_reads &= spec.flags & FLAGS_READS == FLAG_READONLY
         self.run_end = raw + length
         return TAKEN
 
@@ -281,11 +285,18 @@ cdef class WorkerDispatcher(WorkerState):
         return cancel_runs(self, session)
 
     cdef int remove(self, Session session) except -1:
+        if session in self.abandoned:
+            self.lingering.add(session)
+            return 0
         session.unwatch()       # only now: a WATCH or an EXEC may have been in flight
         self.scripts.pop(session.slot, None)
         self.script_backoff.pop(session.slot, None)
         unlink_command(self, session)
         return Batches.remove(self, session)
+
+    def refuse_busy_reads(self):
+        """Answer BUSY to the reads in flight to a shard whose script has become busy."""
+        abandon_reads(self)
 
     def trim_idle(self):
         """Release idle buffers, including those of transactions."""

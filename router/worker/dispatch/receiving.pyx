@@ -23,6 +23,7 @@ from protocol.part_times cimport SlowCommand, executed_ns, slow_commands, slow_c
 from protocol.reply_pieces cimport unread_bytes
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.bundler cimport bundler_ms
+from router.worker.dispatch.busy_reads cimport drop_late_reply
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
 from router.worker.dispatch.move_guard cimport unlink_command
@@ -247,7 +248,11 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     cdef ShardState *state = &worker.shards[shard]
     cdef Output *output
     if unlikely(not ring_has(&session.ring, part.sequence)):
-        raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
+        if not drop_late_reply(worker, session, part):
+            raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
+        if part.flags & PART_BULK:
+            append_block(worker, session.slot, NULL, shard, part.bulk)
+        return 0
     cdef Pending *pending = ring_at(&session.ring, part.sequence)
     if unlikely(pending.shard != shard or pending.done or part.commands > pending.commands):
         raise EnvelopeError(f"wrong shard or status in reply to request {part.sequence}")

@@ -25,6 +25,7 @@ cdef class WorkerState(Batches):
     cdef const char *run_start          # in the session's input
     cdef const char *run_end
     cdef bint run_writes
+    cdef bint run_only_reads
     cdef int32_t publish_id
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
     # MULTI
@@ -38,6 +39,9 @@ cdef class WorkerState(Batches):
     # cancellation
     cdef dict cancels                   # shard -> unsent (slot, envelope.CancelAction, sequence)
     cdef dict unblocking                # slot -> futures of its pending CLIENT UNBLOCKs
+    # busy_reads
+    cdef dict abandoned                 # session -> {sequence: (shard, bytes in flight)}
+    cdef set lingering                  # closed sessions that keep their slot for those replies
     # flushing
     cdef list links                     # Link or None, by shard
     cdef list bulk_links

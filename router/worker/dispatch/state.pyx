@@ -105,6 +105,7 @@ cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1
     worker._append_run(
         session, worker.run_shard, worker.run_count, worker.headers, worker.run_start,
         worker.run_end - worker.run_start, NULL, flags, worker.run_writes)
+    ring_last(&session.ring).only_reads = worker.run_only_reads
     if worker.run_writes and not (
             worker.single or session.attention & ATTENTION_SCRIPT or session.pinned >= 0):
         last_run(worker, worker.run_shard).watches = CONFINED   # no other script joins such a run
@@ -130,6 +131,8 @@ cdef class WorkerState(Batches):
         self.single = shard_count == 1
         self.cancels = {}
         self.unblocking = {}
+        self.abandoned = {}
+        self.lingering = set()
         self.unwatches = set()
         self.blocks = {}
         self.slow_commands = {}

@@ -11,6 +11,7 @@ from actors.ipc.page cimport SHARDS_MAX
 from protocol.counters cimport COUNTER_START
 from protocol.reply cimport reply_error
 from router.worker.dispatch.batches cimport ShardState, mark_due
+from router.worker.dispatch.busy_reads cimport forget_abandoned
 from router.worker.dispatch.receiving cimport resume_throttled
 from router.worker.dispatch.shard_set cimport shard_remove
 from router.worker.dispatch.state cimport WorkerState
@@ -81,6 +82,7 @@ cdef tuple detach_shard(WorkerState worker, int32_t shard):
     shard_remove(&worker.filled, shard)
     state.runs = 0
     worker.cancels.pop(shard, None)
+    forget_abandoned(worker, shard)
     for key in [key for key in worker.early_bulks if key[0] == shard]:
         block_free(<Block *><uintptr_t>worker.early_bulks.pop(key))
     for session in [session for session in worker.sessions if session is not None]:
