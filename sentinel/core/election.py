@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from sentinel.core.environment import Value
+from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import emit, notify
 from sentinel.core.model import Group, Peer, Stage, Vote
 from sentinel.core.state import State
@@ -37,6 +37,7 @@ def cast_vote(state: State, group: Group, vote: Vote) -> bool:
         return False
     if vote.epoch > epoch:
         emit(state, "+new-epoch", str(vote.epoch), group)
+    group.progressed_at = NEVER
     group.attempted_at = state.now + state.rng.randrange(RETRY_JITTER_MS)
     return True
 

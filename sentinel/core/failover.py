@@ -35,7 +35,7 @@ def is_due(state: State, group: Group) -> bool:
         return False
     delay = 2 * group.policy.failover_timeout
     if fencing.applies(state, group):
-        if not fencing.can_succeed(state, group):
+        if not fencing.can_succeed(state, group) or fencing.is_progressing(state, group):
             return False
         # Retry early, because the last leader may have died and left the servers stopped. A new
         # election is always safe. The delay doubles with each attempt, so a slow one can finish.

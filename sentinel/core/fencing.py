@@ -34,6 +34,8 @@ Servers are polled at different times, so their ballots can disagree briefly. Th
 FLUSH_MS_MAX: Final = 3000
 ELECTION_MS: Final = FLUSH_MS_MAX + 1000
 """How long the first leader has before another sentinel may start an election."""
+STEP_MS_MAX: Final = 2 * ELECTION_MS
+"""How long a leader that still answers has for each further step. A step takes several fsyncs."""
 STRAGGLER_MS_MAX: Final = 300
 """How long to wait for further ballots once there is a winner."""
 RETRY_MS: Final = 50
@@ -81,6 +83,28 @@ def is_stuck(state: State, group: Group) -> bool:
     elif group.stuck_since is None:
         group.stuck_since = state.now
     return group.stuck_since is not None and state.now - group.stuck_since > STUCK_MS_MAX
+
+
+def note_progress(state: State, group: Group, old: Ballot | None, new: Ballot | None) -> None:
+    """Note when a server promises or starts to lead in the election of this sentinel's vote."""
+    if old is None or new is None or new.promised != group.vote.epoch:
+        return
+    if new.promised > old.promised or (new.is_serving and new.epoch > old.epoch):
+        group.progressed_at = state.now
+
+
+def is_progressing(state: State, group: Group) -> bool:
+    """Return whether the sentinel that we voted for is alive, and its election is advancing.
+
+    A new election would cancel that one, and then wait for the same slow disks.
+    """
+    leader = group.peers.get(group.vote.leader)
+    return (
+        leader is not None
+        and leader.link.is_open
+        and state.now - leader.endpoint.replied_at < ELECTION_MS
+        and state.now - group.progressed_at < STEP_MS_MAX
+    )
 
 
 def check_permission(state: State, group: Group, server: Server) -> None:

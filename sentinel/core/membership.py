@@ -107,7 +107,7 @@ def _restart_monitoring(state: State, group: Group, primary: Address) -> None:
         peer.sees_down = False
     group.primary, group.replicas = _server(state, primary, "master"), []
     group.failover = group.odown_since = group.stuck_since = None
-    group.attempted_at = NEVER
+    group.attempted_at = group.progressed_at = NEVER
 
 
 def _server(state: State, address: Address, role: str) -> Server:

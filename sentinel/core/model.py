@@ -176,6 +176,7 @@ class Group:
     odown_since: int | None = None
     stuck_since: int | None = None  # see fencing.is_stuck
     attempted_at: int = NEVER  # when this sentinel last started or voted for a failover
+    progressed_at: int = NEVER  # see fencing.note_progress
     failover: Failover | None = None
     has_unresolved: bool = False  # the primary lists a replica whose hostname is not resolved yet
 

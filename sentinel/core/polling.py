@@ -60,6 +60,7 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
         server.endpoint.run_id = report.run_id
     if report.member_id and server.member_id not in ("", report.member_id):
         notify(state, group, "+volume-lost", server)
+    fencing.note_progress(state, group, server.ballot, report.ballot)
     server.member_id, server.ballot = report.member_id, report.ballot
     server.identity = report.identity
     outsiders.review(state, group)

@@ -26,10 +26,11 @@ class Member(Redis):
     """A simulated server. A primary writes in every tick, and replicas lag by a random amount."""
 
     group_id = "ours"
+    store_ms = 0  # how long it takes to store a promise
 
     def __init__(self, world, port):
         self.node, self.kept, self.yields = Node(world.ledger), 0, False
-        self.heard_at = 0
+        self.heard_at, self.promised_at = 0, {}
         super().__init__(world, port, UNKNOWN)
         world.later(world.rng.randrange(TICK_MS), self._tick)
 
@@ -67,6 +68,9 @@ class Member(Redis):
                 if not (ballot := self.is_informed and self.node.promise(int(epoch), leader)):
                     return ErrorReply("STALE")
                 self.upstream = UNKNOWN
+                since = self.promised_at.setdefault(epoch, self.world.now)
+                if self.world.now - since < self.store_ms:
+                    return ErrorReply("TRYAGAIN")
                 silent_ms = self.world.now - self.heard_at
                 return str(replace(ballot, lease_ms=LEASE_MS, silent_ms=silent_ms))
             case ["SHARDIS", "ELECT", "LEAD", epoch, _, *flags]:
@@ -265,6 +269,29 @@ def test_the_pause_after_a_leader_s_death_does_not_depend_on_failover_timeout(st
     leader.kill()
     world.cuts |= {(leader, one) for one in world.servers}
     assert world.await_write() < 7000
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_leader_that_waits_for_slow_disks_may_finish(seed):
+    world = Deployment(seed)
+    old, epoch = world.primary(), world.sentinels[0].state.epoch
+    for one in world.servers:
+        one.store_ms = 6000
+    world.force_failover(world.sentinels[0])
+    world.run(15_000)
+    assert world.primary() not in (None, old)
+    assert {one.state.epoch for one in world.sentinels} == {epoch + 1}
+
+
+def test_a_leader_that_answers_but_makes_no_progress_is_replaced():
+    world = Deployment()
+    for one in world.sentinels:
+        one.group.policy.failover_timeout = 180_000
+    world.force_failover(leader := world.sentinels[0])
+    while world.servers[0].node.is_primary:
+        world.run(1)
+    world.cuts |= {(leader, one) for one in world.servers}
+    assert world.await_write(30_000) < fencing.ELECTION_MS + fencing.STEP_MS_MAX + 3000
 
 
 def test_a_member_with_a_later_promise_gets_an_election():
