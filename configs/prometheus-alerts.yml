@@ -149,3 +149,57 @@ groups:
           severity: critical
         annotations:
           summary: No server of this job has seen the backup follower since a restart or failover.
+      - alert: ShardisScriptBusy
+        expr: shardis_check{check="script"} >= 3
+        labels:
+          severity: critical
+        annotations:
+          summary: A script blocks the server. Run shardctl doctor.
+      - alert: ShardisFailoverImpossible
+        expr: shardis_check{check="failover"} >= 3
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The sentinels could not replace the primary. Run shardctl doctor.
+      - alert: ShardisPasswordOverridden
+        expr: shardis_check{check="password"} >= 3
+        labels:
+          severity: critical
+        annotations:
+          summary: requirepass is set, but the default user needs no password. Run shardctl doctor.
+      - alert: ShardisClientBuffers
+        expr: shardis_check{check="buffers"} >= 2
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Clients do not read their replies. Run shardctl doctor.
+      - alert: ShardisCertificateExpiring
+        expr: shardis_check{check="certificate"} >= 2
+        labels:
+          severity: warning
+        annotations:
+          summary: A TLS certificate expires within 14 days. Run shardctl doctor.
+      - alert: ShardisDiskNearlyFull
+        expr: shardis_check{check="disk"} >= 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The data directory is nearly full, or not writable. Run shardctl doctor.
+      - alert: ShardisDataNotLoaded
+        expr: shardis_check{check="unloaded"} >= 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The start skipped a snapshot or an AOF. Run shardctl doctor.
+      - alert: ShardisSplitBlocked
+        # The check passes between two attempts to split.
+        expr: max_over_time(shardis_check{check="split"}[5m]) >= 2
+        for: 7m
+        labels:
+          severity: warning
+        annotations:
+          summary: The server is saturated, but a split does not fit. Run shardctl doctor.

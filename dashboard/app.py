@@ -24,7 +24,13 @@ from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
-from starlette.responses import JSONResponse, RedirectResponse, Response, StreamingResponse
+from starlette.responses import (
+    JSONResponse,
+    PlainTextResponse,
+    RedirectResponse,
+    Response,
+    StreamingResponse,
+)
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -44,6 +50,8 @@ from dashboard.sessions import Gate, Session, Sessions, TooManyAttempts
 from dashboard.shard_history import Timeline
 from shardctl.common.escaping import printable
 from shardctl.common.status import SERVING
+from shardctl.diagnosis.checks.catalog import diagnose
+from shardctl.diagnosis.checks.reading import Reading
 
 CSRF_HEADER: Final = "x-csrf-token"
 DENIALS: Final = {
@@ -247,8 +255,10 @@ class Pages:
                 return RedirectResponse("/login", 303)
             try:
                 await self._enter(Credentials(), request, answer)
-            except (Refusal, OSError):
-                return RedirectResponse("/login", 303)
+            except (Refusal, OSError) as error:
+                if isinstance(error, Refusal) and error.is_denial:
+                    return RedirectResponse("/login", 303)
+                return _unavailable(str(error) or "The server is not responding.")
         return answer
 
     async def login_page(self, request: Request) -> Response:
@@ -269,7 +279,7 @@ class Pages:
         except TooManyAttempts:
             raise HTTPException(429, TOO_MANY) from None
         except Refusal as refusal:
-            raise HTTPException(401, _told(refusal)) from None
+            raise HTTPException(401 if refusal.is_denial else 503, _told(refusal)) from None
         except OSError as error:
             raise HTTPException(503, f"Cannot reach the server: {error}") from None
         return answer
@@ -294,6 +304,8 @@ class Pages:
 
     async def session_info(self, request: Request, session: Session) -> Response:
         """Return a page's initial state: user, permissions, CSRF token and chart history."""
+        if session.lacks_rights:
+            session.rights = await self.sessions.rights(session, self._ask)
         return JSONResponse(
             {
                 "user": printable(session.credentials.name),
@@ -372,7 +384,8 @@ class Pages:
             raise HTTPException(403, NOT_WELCOME)
         try:
             text = await self.gate.attempt(
-                origin_of(request), lambda: metrics.scrape(self.sampler.target, credentials)
+                origin_of(request),
+                lambda: metrics.scrape(self.sampler.target, credentials, self.sampler.evidence),
             )
         except TooManyAttempts:
             raise HTTPException(429, TOO_MANY) from None
@@ -384,14 +397,15 @@ class Pages:
     async def health(self, request: Request) -> Response:
         """Serve /healthz: status 200 if the server can serve clients, or else 503 with the reason.
 
-        A server that answers INFO with an error reply, such as NOAUTH, counts as up.
+        A server that does not let the dashboard run INFO counts as up.
         """
         await self.sampler.refresh()
         look = self.sampler.look
         if look is None:
-            if self.sampler.is_refused:
+            refusal = self.sampler.refusal
+            if refusal is not None and refusal.is_forbidden:
                 return JSONResponse({"status": "ok", "unknown": self.sampler.problem})
-            return JSONResponse({"status": "down"}, 503)
+            return JSONResponse({"status": "busy" if refusal and refusal.is_busy else "down"}, 503)
         down = [
             f"{process['kind']} {process['index']}"
             for process in look.status.processes
@@ -402,6 +416,8 @@ class Pages:
             return JSONResponse({"status": "damaged", "down": down}, 503)
         if look.status.replication.stuck:
             return JSONResponse({"status": "stuck", "down": down}, 503)
+        if "busy_script" in look.info:
+            return JSONResponse({"status": "busy", "down": down}, 503)
         if not down and look.info.get("sentinel_state") in ("asking", "isolated"):
             return JSONResponse({"status": "noprimary", "down": []}, 503)
         if not down and "refuses_stale_reads" in look.info:
@@ -413,6 +429,13 @@ class Pages:
         else:
             status = {"status": "degraded"}
         return JSONResponse({**status, "down": down}, 503)
+
+
+def _unavailable(error: str) -> Response:
+    """Return a page that explains why no session can start, and reloads itself."""
+    found = diagnose(Reading.refused(time.time(), error)).findings
+    text = "\n".join(f"{one.what}\n{one.remedy}" for one in found) or error
+    return PlainTextResponse(text, 503, {"refresh": "2"})
 
 
 def _told(refusal: Refusal) -> str:

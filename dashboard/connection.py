@@ -15,6 +15,7 @@ from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.settings.words import bytes_of
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
+from shardctl.diagnosis.checks.serving import BUSY
 
 MEASURING: Final = ([b"SHARDIS", b"MOVE"], [b"SHARDIS", b"SLOT-MEMORY"])
 MEASURING_SECONDS: Final = 300.0
@@ -36,6 +37,16 @@ class Refusal(Exception):
     def is_denial(self) -> bool:
         """Whether this is an authentication or permission error."""
         return self.is_auth_error or str(self).startswith("NOPERM")
+
+    @property
+    def is_forbidden(self) -> bool:
+        """Whether the command is denied or renamed, which says nothing of the server's health."""
+        return self.is_denial or str(self).startswith("ERR unknown")
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a script blocks the server. The ACL has then allowed the command."""
+        return str(self).startswith(BUSY)
 
     @property
     def is_auth_error(self) -> bool:

@@ -23,6 +23,8 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from dashboard.alerts import Evidence
+from dashboard.check_metrics import check_metrics
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.replication_metrics import replication_metrics
 from dashboard.search_metrics import search_metrics
@@ -31,6 +33,7 @@ from dashboard.stats import InfoSample, percentiles_of
 from shardctl.common.client import ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.status import SERVING, Process, parse_fields, parse_info, process_name
+from shardctl.diagnosis.checks.reading import Reading
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 RENAMED: Final = {
@@ -204,6 +207,7 @@ class Down(Collector):
         error = labelled("exporter_last_scrape_error", "1 if the scrape failed.", ["err"])
         error.add_metric([self._reason], 1)
         yield error
+        yield from check_metrics(Reading.refused(time.time(), self._reason))
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,8 +225,11 @@ class Extras:
 class Scrape(Collector):
     """Builds the metric families of one successful scrape, which took `seconds` to fetch."""
 
-    def __init__(self, look: InfoSample, extras: Extras, seconds: float) -> None:
+    def __init__(
+        self, look: InfoSample, extras: Extras, seconds: float, evidence: Evidence | None = None
+    ) -> None:
         self._look = look
+        self._evidence = evidence or Evidence()
         self._extras = extras
         self._seconds = seconds
 
@@ -245,6 +252,7 @@ class Scrape(Collector):
         )
         info.add_metric([look.info.get(name, "") for name in INSTANCE], 1)
         yield info
+        yield from check_metrics(self._evidence.reading(look))
         yield from self._figures()
         yield from self._limits()
         yield from self._cluster()
@@ -528,24 +536,28 @@ def family_of(name: str, help_text: str, labels: list[str]) -> Any:
     return kind(name, help_text, labels=labels)
 
 
-async def scrape(target: Target, credentials: Credentials | None) -> bytes:
+async def scrape(
+    target: Target, credentials: Credentials | None, evidence: Evidence | None = None
+) -> bytes:
     """Log in to the server, fetch its stats, and return them as Prometheus text.
 
-    If the server is unreachable, the text reports redis_up 0. Raises Refusal if the server rejects
+    If the server cannot answer, the text reports redis_up 0. Raises Refusal if the server denies
     the login or INFO. With `credentials=None`, no password is sent.
     """
     began = time.monotonic()
     try:
         connection = await Connection.open(target, credentials or Credentials())
         try:
-            text = await connection.call("INFO", "everything", "shardlatency", "batching")
+            text = await connection.call("INFO", "everything", "shardlatency", "batching", "health")
             look = InfoSample.of(text.decode("utf-8", "backslashreplace"))
             extras = await _extras(connection, in_cluster=look.info.get("cluster_enabled") == "1")
         finally:
             connection.close()
-    except (OSError, ProtocolError) as error:
+    except (OSError, ProtocolError, Refusal) as error:
+        if isinstance(error, Refusal) and error.is_denial:
+            raise
         return written(Down(str(error) or "the server is not responding"))
-    return written(Scrape(look, extras, time.monotonic() - began))
+    return written(Scrape(look, extras, time.monotonic() - began, evidence))
 
 
 async def _extras(connection: Connection, *, in_cluster: bool) -> Extras:

@@ -1,7 +1,8 @@
 """Samples the server's stats with INFO, more often while a dashboard page is open.
 
 Sampling costs the server one INFO per second while any page is open. Otherwise it costs one every
-ten seconds, to keep the history for the charts.
+ten seconds, to keep the history for the charts. The health checks add a few commands every ten
+seconds.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final
 
-from dashboard.alerts import Facts, alerts
+from dashboard.alerts import Evidence, panel
 from dashboard.connection import Connection, Credentials, Polls, Refusal, Target
 from dashboard.history import History, SlotHistory
 from dashboard.latency import SECTION, CommandLatency
@@ -24,6 +25,8 @@ from dashboard.shard_history import RANGES, Timeline
 from dashboard.stats import SECTIONS, InfoSample, shown, slot_columns
 from shardctl.common.client import ProtocolError
 from shardctl.common.status import SERVING, parse_info
+from shardctl.diagnosis.checks.catalog import diagnose
+from shardctl.diagnosis.checks.reading import Reading, Trend
 
 WATCHED_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 10.0
@@ -58,7 +61,8 @@ class Sampler:
         self.frame: dict[str, Any] = {}  # the stats from the latest sample; empty before the first
         self.look: InfoSample | None = None
         self.problem = "Connecting to the server."  # "" if the last sample succeeded
-        self.is_refused = False  # the server is up, but refuses INFO
+        self.refusal: Refusal | None = None  # the error reply behind `problem`
+        self.evidence = Evidence()
         self._is_told = False  # the problem has been logged
         self.connection: Connection | None = None
         self._recent: deque[InfoSample] = deque(maxlen=WINDOW_LOOKS)
@@ -122,10 +126,14 @@ class Sampler:
     async def frames(self) -> AsyncIterator[dict[str, Any]]:
         """Yield the latest stats for the page, immediately and then after each sample.
 
-        If sampling failed, yield {"problem": error message} instead.
+        If sampling failed, yield {"problem": error message} and the alerts instead.
         """
         while True:
-            yield {"problem": self.problem} if self.problem else self.frame
+            if self.problem:
+                diagnosis = diagnose(Reading.refused(time.time(), self.problem))
+                yield {"problem": self.problem, **panel(diagnosis)}
+            else:
+                yield self.frame
             async with self._looked:
                 await self._looked.wait()
 
@@ -180,8 +188,11 @@ class Sampler:
                 await connection.call("INFO", "server")
             except Refusal as error:
                 connection.close()
+                if not error.is_denial:
+                    raise
                 refusal = error
             else:
+                self.evidence.expire()  # this may be another user
                 return connection
         raise refusal
 
@@ -200,15 +211,17 @@ class Sampler:
                 reason = str(error) or type(error).__name__
                 logger.warning("Dashboard cannot collect stats: %s", reason)
             self._is_told = True
-            self.is_refused = isinstance(error, Refusal)
+            self.refusal = error if isinstance(error, Refusal) else None
             self.problem = str(error) or "The server is not responding."
             self._recent.clear()
             self._minute.clear()
             self._latency.clear()
             self.look = None
             return
-        self.problem, self._is_told = "", False
         look.polls = Polls(self.target.polls.sent.copy(), finished)
+        assert self.connection is not None
+        await self.evidence.refresh(self.connection, look)
+        self.problem, self._is_told = "", False
         if "latencystats" in sections:
             self._percentiles = parse_info(text.partition("# Latencystats")[2])
         self._count += 1
@@ -239,8 +252,10 @@ class Sampler:
             "links": self.replication.add(look.at, look.status.replication),
             "peers": list(self.replication.peers),
             "backup_age_seconds": look.status.replication.backup_age_seconds,
+            "backup_restorable": look.info.get("backup_restorable") != "0",
         }
-        facts = Facts(look, self._minute[0], self.history.restarts, frame)
-        frame["alerts"] = alerts(facts)
+        earlier = self._minute[0]
+        self.evidence.trend = Trend(earlier.info, look.at - earlier.at, self.history.restarts)
+        frame |= panel(diagnose(self.evidence.reading(look)))
         self._recent.append(look)
         self.look, self.frame = look, frame

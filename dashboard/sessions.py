@@ -43,6 +43,7 @@ class Session:
         self.credentials = credentials
         self.csrf = secrets.token_urlsafe(24)
         self.rights: dict[str, bool] = dict.fromkeys(RIGHTS, False)
+        self.lacks_rights = False  # a busy script has prevented their lookup
         self.seen_at = time.monotonic()
         self.used_at = self.seen_at  # when the connection was last used
         self._checked_at = self.seen_at
@@ -197,10 +198,11 @@ class Sessions:
             session = Session(credentials, self._target)
             try:
                 await session.call("INFO", "server")
-            except Refusal:
+            except Refusal as refusal:
                 session.rest()
-                raise
-        session.rights = await self._rights(session, ask)
+                if not refusal.is_busy:
+                    raise
+        session.rights = await self.rights(session, ask)
         # Close the connection: a health check that fetches the page never uses its session again.
         session.rest()
         while len(self._by_secret) >= SESSIONS_MAX:
@@ -209,10 +211,11 @@ class Sessions:
         self._by_secret[secret] = session
         return secret, session
 
-    async def _rights(
+    async def rights(
         self, session: Session, ask: Callable[..., Awaitable[Any]] | None
     ) -> dict[str, bool]:
-        rights = dict.fromkeys(RIGHTS, False)
+        """Look up which of the page's actions a session's user may take."""
+        rights, session.lacks_rights = dict.fromkeys(RIGHTS, False), False
         for name, words in RIGHTS.items():
             call = "ACL", "DRYRUN", session.credentials.name, *words
             # Try the user's own connection last, because a denied ACL DRYRUN shows up in ACL LOG.
@@ -222,8 +225,8 @@ class Sessions:
                 try:
                     rights[name] = await asked(*call) == b"OK"
                     break
-                except (Refusal, OSError):
-                    continue
+                except (Refusal, OSError) as error:
+                    session.lacks_rights |= isinstance(error, Refusal) and error.is_busy
             else:
                 break  # neither user may run ACL DRYRUN, so the rest would fail too
         return rights

@@ -20,20 +20,17 @@ from shardctl.common.status import (
     parse_info,
     status_from,
 )
+from shardctl.diagnosis.checks.shard_skew import is_resizing, skews
 
 SECTIONS: Final = (
     *("server", "clients", "memory", "persistence", "stats", "replication", "cpu"),
     *("commandstats", "errorstats", "cluster", "keyspace"),
-    *("shards", "workers", "router", "slots", "shardlatency"),
+    *("shards", "workers", "router", "slots", "shardlatency", "search", "health"),
 )
 """The INFO sections fetched for every sample."""
 SLOT_LINE: Final = re.compile(r"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+)")
 PERCENTILES: Final = "latency_percentiles_usec_"
 COMMANDS_SHOWN: Final = 12
-SKEW_MIN: Final = 1.4
-"""Skew is reported when one shard's value is at least this many times the mean of all shards."""
-SKEWED: Final = {"ops": 100.0, "memory": 16 << 20, "keys": 1000}
-"""The stats checked for skew, each with the smallest total at which skew is meaningful."""
 
 Histogram = dict[float, int]
 """Call counts, keyed by the bucket's upper bound in microseconds."""
@@ -124,30 +121,6 @@ def percentile(histogram: Histogram, percent: float) -> float | None:
         if left <= 0:
             return highest
     return None
-
-
-def skews(shards: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return {stat: {"shard": index, "ratio": ratio}} for stats that are uneven across shards.
-
-    The shard is the one with the largest value, and the ratio is that value divided by the mean.
-    """
-    found = {}
-    for name, least in SKEWED.items():
-        values = [shard[name] for shard in shards]
-        if len(values) < 2 or None in values or sum(values) < least:
-            continue
-        ratio = max(values) * len(values) / sum(values)
-        if ratio >= SKEW_MIN:
-            found[name] = {"ratio": round(ratio, 2), "shard": values.index(max(values))}
-    return found
-
-
-def is_resizing(status: Status) -> bool:
-    """Return whether `shards auto` is moving slots to change the shard count.
-
-    Meanwhile, the dashboard does not report imbalance (skew) between the shards.
-    """
-    return bool(status.shape.get("resizing"))
 
 
 def shown(

@@ -14,13 +14,16 @@ import * as tiles from "./tiles.js";
 
 const RETRY_SECONDS = 2;
 let events = null;
+let wasBusy = false;
 
 function update(frame) {
   if (frame.problem) {
-    find("#health").dataset.level = "critical";
-    say(find("#health"), frame.problem);
+    processes.warn(frame);
+    wasBusy ||= frame.alerts.some((alert) => alert.name === "script");
     return;
   }
+  if (wasBusy) begin().then(panels.refresh); // the user's permissions may be unknown so far
+  wasBusy = false;
   const { server } = frame;
   say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · ${frame.replication.role} · version ${server.version} (Redis ${server.redis}) · up ${duration(server.uptime)}`);
   document.title = `${frame.alerts.length ? `(${frame.alerts.length}) ` : ""}shardis ${server.port}`;

@@ -94,19 +94,23 @@ function explainShape({ shape, shards }) {
   say(find("#shape span"), `${shape.reason}. ${shape.outlook.replace(/\.$/, "")}.`);
 }
 
-function warn({ alerts, server }) {
+/** Show the results of the health checks. A frame with a `problem` has no stats. */
+export function warn({ alerts, advice, unchecked, server, problem }) {
   const health = find("#health");
-  const worst = alerts[0]?.level || "good";
+  const worst = problem ? "critical" : alerts[0]?.level || "good";
   health.dataset.level = worst;
   const many = alerts.length > 1 ? `${alerts.length} alerts` : "1 alert";
-  if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
+  if (problem) say(health, alerts[0]?.text || problem);
+  else if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
   else say(health, worst === "good" ? "Healthy" : many);
   const list = find("#alerts ul");
-  const signature = JSON.stringify(alerts);
+  const signature = JSON.stringify([alerts, advice, unchecked]);
   if (list.dataset.shown === signature) return;
   list.dataset.shown = signature;
-  list.replaceChildren(...alerts.map((alert) => element("li", {},
+  list.replaceChildren(...[...alerts, ...advice].map((alert) => element("li", {},
     element("strong", { class: "level", "data-level": alert.level }, alert.text),
     element("small", {}, alert.advice))));
-  if (!alerts.length) list.append(element("li", { class: "quiet" }, "No active alerts."));
+  if (!alerts.length && !problem) list.prepend(element("li", { class: "quiet" }, "No active alerts."));
+  list.append(...unchecked.map(({ names, reason }) => element("li", { class: "quiet" },
+    problem ? `The stats on this page are not current. ${reason}` : `Unchecked: ${names.join(", ")}. ${reason}`)));
 }

@@ -37,7 +37,8 @@ export function update({ replication }) {
   const age = replication.backup_age_seconds;
   find("#replication").hidden = !peers.length && !known(age);
   if (find("#replication").hidden) return;
-  const backup = known(age) ? `. Backup age: ${duration(age)}` : "";
+  const state = replication.backup_restorable ? `age: ${duration(age ?? 0)}` : "cannot restore anything yet";
+  const backup = known(age) ? `. Backup ${state}` : "";
   say(find("#replication-summary"), `This server is a ${replication.role} at offset ${count(replication.offset)}${backup}`);
   fill(find("#replication table"), COLUMNS, replication.links, (row) => `${row.address} ${row.state} ${row.line}`);
   find("#replication .nothing").hidden = replication.links.length > 0;

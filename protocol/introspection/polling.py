@@ -17,6 +17,7 @@ POLLS: Final[dict[tuple[bytes, ...], str]] = {
     (b"HELLO",): "hello",
     (b"INFO",): "info",
     (b"ACL", b"DRYRUN"): "acl|dryrun",
+    (b"ACL", b"GETUSER"): "acl|getuser",
     (b"CLIENT", b"LIST"): "client|list",
     (b"CLUSTER", b"INFO"): "cluster|info",
     (b"CLUSTER", b"NODES"): "cluster|nodes",

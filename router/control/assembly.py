@@ -47,6 +47,7 @@ from router.control.group.membership.port_gate import PortGate
 from router.control.group.membership.stepping_aside import step_aside
 from router.control.group.shared_config.applier import Applier
 from router.control.group.shared_config.sharing import Sharing
+from router.control.health.monitor import HealthMonitor
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
@@ -230,6 +231,8 @@ class Assembly(Components):
     def _build_lifecycle(self) -> None:
         config, startup, replication = self.config, self.startup, self.replication
         data = self.saver, self.rewriter
+        queries = self.member.new_queries() if self.member else None
+        self.health_monitor = HealthMonitor(replication, queries)
         hand_over = self.member.hand_over if self.member else None
         self.shutdown = Shutdown(
             config,

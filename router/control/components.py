@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from router.control.group.membership.elections import Elections
     from router.control.group.membership.member import Member
     from router.control.group.shared_config.sharing import Sharing
+    from router.control.health.monitor import HealthMonitor
     from router.control.lifecycle.endpoint import Endpoint
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.shutdown import Shutdown
@@ -88,6 +89,7 @@ class Components:
     moving_in: MovingIn
     resync: SyncTarget
     failover: Failover
+    health_monitor: HealthMonitor
     elections: Elections | None  # None unless sentinel-group is set
     member: Member | None  # likewise
     sharing: Sharing | None  # likewise

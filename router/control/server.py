@@ -202,6 +202,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
         SavePoints(*server.core, server.refusals, server.saver).run(),
         replication.run(),
         fence.run(),
+        server.health_monitor.run(),
         *(one.run() for one in (server.member, server.gate, server.sharing) if one is not None),
         server.rewriter.run(),
         server.startup.certificates.run(server.configurator.reload_certificates),

@@ -74,10 +74,27 @@ ALWAYS = {
     "shardlatency": {
         "shardN_latency_usec": "A histogram of non-cumulative `upper bound=calls` buckets."
     },
+    "health": {
+        "disk_total_bytes": "The size of the file system of `dir`. The three disk fields are "
+        "missing while it does not respond.",
+        "disk_free_bytes": "How much of it the server can still use.",
+        "disk_writable": "0 if the server may not write to `dir`.",
+        "client_pause_seconds": "The time left of a `CLIENT PAUSE`.",
+        "requirepass_overridden": "1 if the default user needs no password despite `requirepass`.",
+    },
 }
 """Descriptions of the fields that every server reports, by INFO section."""
 
 SOMETIMES = {
+    "health": {
+        "busy_script": "`SCRIPT` or `FUNCTION`, while one is past `busy-reply-threshold`.",
+        "failover_readiness": "On a group member: `ready`; `degraded` if some sentinels could not "
+        "run a failover; `impossible` if most could not; `unknown` if they refuse to tell.",
+        "failover_readiness_reason": "What is wrong with each of those sentinels.",
+        "replica_ageN": "A replica's `ip` and `port`, and the age in `seconds` of the oldest write "
+        "that it has not acknowledged.",
+        "certificateN": "A loaded certificate file's `directive`, and `expires_at` in Unix time.",
+    },
     "server": {"shardis_key_groups_hidden": "How many learned key groups this user may not see."},
     "clients": {
         "relayed_clients": "Connections to `primary-port` that are relayed to the primary.",

@@ -4,10 +4,11 @@ from collections.abc import Iterator
 
 from prometheus_client.core import Metric
 
-from dashboard.alerts import RULES
 from dashboard.metrics import CLUSTER_COUNTERS, OWN_METRICS, Extras, Scrape
 from dashboard.stats import InfoSample
 from scripts.reference.markdown import names, table, title
+from shardctl.diagnosis.checks.catalog import CHECKS
+from shardctl.diagnosis.checks.model import Check
 
 OPTIONAL_FIELDS = (
     *("# Replication", "role:slave", "master_host:primary", "master_port:1"),
@@ -43,6 +44,11 @@ def metric_row(family: Metric) -> tuple[str, ...]:
     return f"`{name}`", family.type, labels, family.documentation
 
 
+def check_row(check: Check) -> tuple[str, ...]:
+    limits = [f"{one:g}" for one in check.limits] if check.limits else ["-", "-"]
+    return f"`{check.name}`", str(check.run.__doc__), *limits
+
+
 def lines(info: str) -> Iterator[str]:
     yield from title("Metrics and alerts")
     yield "[Monitoring](../monitoring.md#prometheus-and-grafana) explains how to scrape `/metrics`."
@@ -52,8 +58,9 @@ def lines(info: str) -> Iterator[str]:
         rows = [metric_row(family) for family in found if family.name.startswith(prefix)]
         yield from ("", f"## {heading}", *table(("Metric", "Type", "Labels", "Meaning"), rows))
     yield from ("", "A cluster node also has a gauge for each other field of `CLUSTER INFO`.")
-    yield from ("", "## Dashboard alerts")
+    yield from ("", "## Health checks", "")
+    yield "`shardctl doctor`, the dashboard and `shardis_check` share these"
+    yield "[checks](../monitoring.md#diagnosis)."
     yield from table(
-        ("Name", "Value", "Warning at", "Critical at"),
-        ((f"`{one.name}`", one.meaning, f"{one.warning:g}", f"{one.critical:g}") for one in RULES),
+        ("Name", "Condition or value", "Warning at", "Critical at"), map(check_row, CHECKS)
     )

@@ -17,6 +17,7 @@ from typing import Final
 
 from actors.system.disk_queue import DiskQueue
 from sessions.net.tls_context import Settings, TlsError
+from sessions.net.tls_expiry import expiry_times
 
 TICK_SECONDS: Final = 1.0
 RETRY_TICKS: Final = 60
@@ -59,6 +60,7 @@ class CertificateWatcher:
 
     def __init__(self, settings: Settings) -> None:
         self.loaded = file_versions(settings)
+        self.expiry_times = expiry_times(settings)  # of the loaded files, not those on disk now
         self._settings = settings
         self._seen = self.loaded
         self._ticks = 0

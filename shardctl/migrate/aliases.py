@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from shardctl.diagnosis.doctor import Finding, risk, wrong
+from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate.report import Report
 from shardctl.migrate.search import SearchOptions, pairs
 from shardctl.migrate.servers import MigrationError, Server

@@ -10,7 +10,7 @@ from typing import Final
 from protocol.introspection.unsupported import data_type
 from shardctl.common.render import human, number
 from shardctl.common.status import parse_commands
-from shardctl.diagnosis.doctor import Finding, risk, wrong
+from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate import group, probes, surprises, timeseries
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Container
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -267,7 +267,7 @@ class Migration:
                 self.differences = migrate_settings.differences(sources, target)
                 findings += migrate_settings.findings(self.differences, will_copy=will_copy)
                 findings += module_settings.findings(sources[0])
-        self.report.fields["findings"] = [asdict(one) for one in findings]
+        self.report.fields["findings"] = [one.as_json() for one in findings]
         if not self.report.quiet:
             show_findings(findings)
         if any(one.is_wrong for one in findings):

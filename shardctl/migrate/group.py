@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardctl.common.replication import replication_from
-from shardctl.diagnosis.doctor import Finding, wrong
+from shardctl.diagnosis.checks.model import Finding, wrong
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
 

@@ -19,7 +19,7 @@ from router.config.module_options import (
     search_directive,
 )
 from router.config.scopes import SHARED
-from shardctl.diagnosis.doctor import Finding, risk
+from shardctl.diagnosis.checks.model import Finding, risk
 from shardctl.migrate.search import pairs
 from shardctl.migrate.servers import Server
 

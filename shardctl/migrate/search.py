@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from shardctl.common.client import Client
 from shardctl.common.status import parse_skipped_indexes
-from shardctl.diagnosis.doctor import Finding, risk, wrong
+from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate.report import Report
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS

@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from shardctl.diagnosis.doctor import Finding, risk
+from shardctl.diagnosis.checks.model import Finding, risk
 from shardctl.migrate import module_settings
 from shardctl.migrate.group import has_sentinels
 from shardctl.migrate.servers import Server

@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from shardctl.diagnosis.doctor import Finding, risk
+from shardctl.diagnosis.checks.model import Finding, risk
 from shardctl.migrate.search import pairs
 from shardctl.migrate.servers import Server, parse_version
 

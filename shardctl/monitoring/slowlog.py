@@ -29,10 +29,15 @@ def entries(client: Client, count: int) -> list[Entry]:
 
     Raises ServerError, ProtocolError, OSError.
     """
+    return parse_entries(client.call("SLOWLOG", "GET", str(count)))
+
+
+def parse_entries(reply: Any) -> list[Entry]:
+    """Parse the reply to SLOWLOG GET. Raises ProtocolError."""
     try:
         return [
             Entry(int(when), int(us), [str(word) for word in words], str(address), str(name))
-            for _, when, us, words, address, name in client.call("SLOWLOG", "GET", str(count))
+            for _, when, us, words, address, name in reply
         ]
     except (TypeError, ValueError):
         raise ProtocolError("unexpected reply to SLOWLOG GET") from None

@@ -69,7 +69,7 @@ def test_a_build_stops_and_starts_over_with_more_memory(server):
     assert float(info["percent_indexed"]) < 1
     until(lambda: "Stopped building the search index 'large'" in server.log())
     with Client(Target("127.0.0.1", server.port)) as client:
-        assert any("'large' ran out of memory" in one.what for one in examine(client)[1])
+        assert any("'large' ran out of memory" in one.what for one in examine(client)[1].findings)
 
     assert call(server, "CONFIG", "SET", "maxmemory", "1gb") == OK
     assert len(search(server, index="large")) == DOCUMENTS + 1

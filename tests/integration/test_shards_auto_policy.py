@@ -170,7 +170,7 @@ def test_doctor_reports_the_wait_after_a_merge_and_shards_auto_ends_it(own_serve
     server = own_server(shards=0, workers=1)
     restart_with(server, ModeRecord(Mode.AUTO, history=History().merging(2, time.time()).text()))
     with Client(Target("127.0.0.1", server.port)) as admin:
-        assert any("holds back a split" in finding.what for finding in examine(admin)[1])
+        assert any("holds back a split" in finding.what for finding in examine(admin)[1].findings)
         admin.call("CONFIG", "SET", "shards", "auto")
     ticks = shape_of(server)["ticks"]
     until(lambda: shape_of(server)["ticks"] > ticks + 1)
@@ -193,7 +193,7 @@ def test_a_resize_that_keeps_failing_is_abandoned_and_reported(own_server):
         found = shape_of(server)
         assert (found["shards"], found["resizing"], found["stuck"]) == (2, 0, 1)
         with Client(Target("127.0.0.1", server.port)) as admin:
-            assert any("was abandoned" in finding.what for finding in examine(admin)[1])
+            assert any("was abandoned" in finding.what for finding in examine(admin)[1].findings)
         client.call("CONFIG", "SET", "maxmemory", "1gb")
         reshape(server, 1)
         assert (shape_of(server)["failure"], shape_of(server)["stuck"]) == ("", 0)

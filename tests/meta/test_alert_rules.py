@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 
+from shardctl.diagnosis.checks.catalog import CHECKS
 from tests.meta.sources import ROOT
 
 RULES = ROOT / "configs/prometheus-alerts.yml"
@@ -59,6 +60,15 @@ CASES = [
     ({"shardis_connected_replica_lag_bytes": "200000000+0x10"}, "ReplicaLagging"),
     ({"shardis_backup_age_seconds": "61+0x10"}, "BackupBehind"),
     ({"shardis_backup_age_seconds": "stale"}, "BackupMissing"),
+    ({"check failover": "2+0x10", "check buffers": "1+0x10", "check disk": "-1+0x10"}, None),
+    ({"check script": "3+0x10"}, "ScriptBusy"),
+    ({"check failover": "3+0x10"}, "FailoverImpossible"),
+    ({"check password": "3+0x10"}, "PasswordOverridden"),
+    ({"check buffers": "2+0x10"}, "ClientBuffers"),
+    ({"check certificate": "2+0x10"}, "CertificateExpiring"),
+    ({"check disk": "2+0x10"}, "DiskNearlyFull"),
+    ({"check unloaded": "2+0x10"}, "DataNotLoaded"),
+    ({"check split": "2+0x10"}, "SplitBlocked"),
 ]
 
 
@@ -69,6 +79,9 @@ def scenario(changes, alert):
         values = f"{usual}+0x4 " + changes.get(name, f"{usual}+0x10")
         labels = 'job="j",instance="i"' + LABELS.get(name, "")
         series.append({"series": f"{name}{{{labels}}}", "values": values})
+    for check in CHECKS:
+        values = "0+0x4 " + changes.get(f"check {check.name}", "0+0x10")
+        series.append({"series": f'shardis_check{{check="{check.name}"}}', "values": values})
     expected = [{"labels": f'{{alertname="Shardis{alert}"}}', "value": 1}] if alert else []
     firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
     check = {"expr": firing, "eval_time": "15m", "exp_samples": expected}

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from replication.status import Status
-from router.common.info import WITHOUT_STATS
+from router.common.info import WITHOUT_STATS, Fields
+from router.control.health.disk import disk_fields
 from router.control.replication.role import Replication
 from router.control.stats.samples import Freshness
 from router.control.stats.server_stats import ServerStats
@@ -39,6 +40,7 @@ class Figures:
     worker_answers: list[Any] = field(default_factory=list)
     names_keys: bool = True  # whether the reader may see text from key names
     queue_waits: list[float | None] = field(default_factory=list)  # seconds, for commandlatency
+    disk: Fields = field(default_factory=list)  # for health
     clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
 
     def __post_init__(self) -> None:
@@ -103,6 +105,8 @@ async def collect(
         stats, workers, shards, dict(by_command), node, times, surveys, status, replicator
     )
     figures.worker_answers, figures.queue_waits = worker_answers, waits
+    if "health" in chosen:
+        figures.disk = await disk_fields()
     return figures
 
 

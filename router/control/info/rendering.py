@@ -10,7 +10,16 @@ from typing import Final
 from actors.ipc.messages import SectionsRequest
 from router.common.info import WORKER_COUNTERS, Fields, Sections, section_text
 from router.control.components import Components, inject
-from router.control.info import activity, keys, memory, persistence, processes, search, server
+from router.control.info import (
+    activity,
+    health,
+    keys,
+    memory,
+    persistence,
+    processes,
+    search,
+    server,
+)
 from router.control.info.figures import Figures, collect
 from router.control.stats.samples import Freshness
 from router.control.stats.stats import total
@@ -48,6 +57,7 @@ SECTIONS: Final[dict[str, Section]] = {
     "commandlatency": activity.commandlatency,
     "slotstats": keys.slotstats,
     "topkeys": keys.topkeys,
+    "health": health.health,
 }
 
 

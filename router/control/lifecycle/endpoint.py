@@ -20,6 +20,7 @@ from router.config import Config, set_failed
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from sessions.net import tls_context
+from sessions.net.tls_expiry import expiry_times
 from sessions.net.tls_reload import CertificateWatcher, FileVersions, file_versions
 
 NOT_BOUND: Final = "Failed to bind to specified addresses."
@@ -91,6 +92,8 @@ class Endpoint:
         plan = self._supervisor.plan
         if change.tls_files is not None:
             self.certificates.loaded = change.tls_files
+        if change.tls_files is not None or change.context is not None:
+            self.certificates.expiry_times = expiry_times(self._config.values)
         if change.context is not None:
             plan.tls = change.context
         elif not self._config["tls-port"]:

@@ -12,14 +12,17 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from dashboard.alerts import RULES, Facts, alerts
+from dashboard.alerts import Evidence, panel
 from dashboard.app import Pages
 from dashboard.connection import Target
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
 from dashboard.metrics import scrape
 from dashboard.panels import readable, unescaped
-from dashboard.stats import InfoSample, grown, merged, percentile, shown, skews, slot_columns
+from dashboard.stats import InfoSample, grown, merged, percentile, shown, slot_columns
 from router.control.info.keys import escaped
+from shardctl.diagnosis.checks.catalog import CHECKS, diagnose
+from shardctl.diagnosis.checks.reading import Trend
+from shardctl.diagnosis.checks.shard_skew import skews
 from tests.meta.sources import ROOT
 
 INFO = """redis_version:7.2.6\r
@@ -73,11 +76,16 @@ def look(at: float = 0.0, **changes: Any) -> InfoSample:
     return found
 
 
+def alerts(now: InfoSample, before: InfoSample) -> list[dict[str, str]]:
+    evidence = Evidence()
+    evidence.trend = Trend(before.info, now.at - before.at, 0)
+    return panel(diagnose(evidence.reading(now)))["alerts"]
+
+
 def warnings(**changes: Any) -> dict[str, str]:
     """Return {alert name: level} for an INFO sample with `changes`, 60 s after a normal sample."""
     before, now = look(0.0), look(60.0, **changes)
-    facts = Facts(now, before, 0, shown(now, before, before, {}))
-    return {alert["name"]: alert["level"] for alert in alerts(facts)}
+    return {alert["name"]: alert["level"] for alert in alerts(now, before)}
 
 
 def test_rates_and_percentiles_are_those_between_two_looks() -> None:
@@ -148,7 +156,7 @@ def test_a_figure_beyond_its_limit_is_told(
 def test_the_skew_alert_names_the_shard_and_what_is_skewed() -> None:
     now = look()
     now.status.shards[1]["keys"] = 5000
-    (alert,) = alerts(Facts(now, now, 0, shown(now, now, now, {})))
+    (alert,) = alerts(now, now)
     assert alert["text"] == "Shard 1 has 2.0 times the average key count"
 
 
@@ -162,15 +170,15 @@ def test_the_skew_alert_names_the_shard_and_what_is_skewed() -> None:
 )
 def test_the_spread_alert_compares_the_workers_that_accept(other, state, text) -> None:
     now = look()
-    frame, first = shown(now, now, now, {}), now.status.workers[0] | {"connections": 40}
+    first = now.status.workers[0] | {"connections": 40}
     now.status.workers[:] = first, first | {"index": 1, "connections": other, "state": state}
-    assert [one["text"] for one in alerts(Facts(now, now, 0, frame))] == ([text] if text else [])
+    assert [one["text"] for one in alerts(now, now)] == ([text] if text else [])
 
 
 def test_the_page_of_the_documentation_has_every_rule_with_its_limits() -> None:
-    page = (ROOT / "docs/reference/metrics.md").read_text().partition("## Dashboard alerts")[2]
+    page = (ROOT / "docs/reference/metrics.md").read_text().partition("## Health checks")[2]
     rows = dict(re.findall(r"^\| `(\w+)` \|[^|]*\| ([^|]+ \| [^|]+) \|$", page, re.MULTILINE))
-    expected = {rule.name: f"{rule.warning:g} | {rule.critical:g}" for rule in RULES}
+    expected = {x.name: "{:g} | {:g}".format(*x.limits) if x.limits else "- | -" for x in CHECKS}
     assert rows == expected
 
 

@@ -40,8 +40,9 @@ RDB_NOT_LOADED: Final = (
     "CONFIG SET appendonly yes"
 )
 AOF_NOT_LOADED: Final = (
-    "The AOF in %s is restored or newer than the snapshot, but was not loaded because "
-    "appendonly is no. To load it, restart with --appendonly yes"
+    "The AOF in %s is restored or may be newer than the snapshot, but was not loaded because "
+    "appendonly is no. To load it, restart with --appendonly yes. CONFIG SET appendonly yes "
+    "overwrites it"
 )
 SHARED: Final = "Another server is using %s too. Give each its own directory"
 TAKE_BACK_SECONDS_MAX: Final = 3.0
@@ -274,13 +275,7 @@ class AofLocation:
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
             newer = which_is_newer(*self._files()) if self._has_logs(self.path) else Newer.SNAPSHOT
-            is_wanted = newer is Newer.AOF
-            if newer is Newer.UNKNOWN:
-                logger.warning(
-                    "Not loading the AOF in %s. It may be newer than the snapshot, which comes "
-                    "from another server or an earlier release",
-                    self.path,
-                )
+            is_wanted = newer is not Newer.SNAPSHOT
         if skipped.is_marked():
             is_wanted = True
         else:

@@ -112,6 +112,16 @@ class Queries:
             pass
         return None
 
+    async def monitored(self, sentinel: Address) -> tuple[Fields, list[Fields]]:
+        """Return a sentinel's state of the primary and of each replica. Raises QueryError."""
+        name = self._config["sentinel-group"]
+        primary, replicas = await self._ask(sentinel, ("MASTER", name), ("REPLICAS", name))
+        return _pairs(primary), list(map(_pairs, replicas))
+
+    async def check_quorum(self, sentinel: Address) -> None:
+        """Raise QueryError unless a sentinel reaches enough others to authorize a failover."""
+        await self._ask(sentinel, ("CKQUORUM", self._config["sentinel-group"]))
+
     async def sentinel_id(self, sentinel: Address) -> str | None:
         with contextlib.suppress(QueryError):
             return str((await self._ask(sentinel, ("MYID",)))[0])

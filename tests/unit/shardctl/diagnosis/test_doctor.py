@@ -7,7 +7,9 @@ import pytest
 from shardctl.common.client import ProtocolError
 from shardctl.common.nodes import parse_cluster
 from shardctl.common.status import parse_info, status_from
-from shardctl.diagnosis.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes, stuck
+from shardctl.diagnosis.checks.catalog import CHECKS, diagnose
+from shardctl.diagnosis.checks.model import Finding, Level
+from shardctl.diagnosis.checks.reading import Reading, is_public
 from shardctl.monitoring.slowlog import Entry
 from tests.unit.shardctl.common.test_status import info
 
@@ -28,10 +30,9 @@ def findings(
 ) -> list[Finding]:
     text = (text or info()) + figures.replace(" ", "\r\n")
     named = {name.replace("_", "-"): value for name, value in settings.items()}
-    facts = Facts(
-        status_from(text), parse_info(text), {**SETTINGS, **named}, list(slow), is_public, NOW
-    )
-    return [finding for check in CHECKS for finding in check(facts)]
+    reading = Reading(NOW, status_from(text), parse_info(text), settings=SETTINGS | named)
+    reading.slow, reading.is_public = list(slow), is_public
+    return diagnose(reading).findings
 
 
 def test_a_restarted_shard_is_a_risk_and_all_else_is_well() -> None:
@@ -120,7 +121,7 @@ def test_a_server_that_asks_for_a_password_may_listen_everywhere() -> None:
 def test_who_is_let_in_is_read_from_the_rules(
     flags: list[str], commands: str, expected: bool
 ) -> None:
-    assert _is_public(["flags", flags, "passwords", [], "commands", commands]) == expected
+    assert is_public(["flags", flags, "passwords", [], "commands", commands]) == expected
 
 
 def test_only_what_was_slow_lately_is_news() -> None:
@@ -160,7 +161,8 @@ def test_a_cluster_that_is_down_is_an_error() -> None:
         "a 127.0.0.1:1@2 myself,master - 0 0 1 connected 0-99 [5->-b]\n"
         "b 127.0.0.1:3@4 master,fail - 0 0 2 disconnected 100-16383\n",
     )
-    down, slot, node = cluster_nodes(Facts(status_from(info()), {}, {}, [], False, NOW, cluster))
+    reading = Reading(NOW, status_from(info()), {"cluster_down": "1"}, cluster=cluster)
+    down, node, slot = (x for x in diagnose(reading).findings if x.name in ("cluster", "nodes"))
     assert (down.is_wrong, slot.is_wrong, node.is_wrong) == (True, False, True)
     assert "127.0.0.1:3" in node.what
 
@@ -171,5 +173,60 @@ def test_a_sentinel_is_recognised() -> None:
 
 
 def test_a_shard_that_cannot_start_is_not_expected_to_resume() -> None:
+    def stuck(cause: str) -> Finding:
+        (found,) = diagnose(Reading.refused(NOW, f"STUCK {cause}")).findings
+        return found
+
     assert "promote a replica" in stuck("Shard 1 is down").remedy
     assert "resumes by itself" in stuck("Shard 1 is not responding").remedy
+
+
+DAY = 86400
+CERTIFICATE = "certificate0:directive=tls-cert-file,expires_at={:.0f}".format
+DISK = "disk_total_bytes:{} disk_free_bytes:{} used_memory:{}".format
+REPLICA = "slave0:ip=h,port=1,state=online,offset=1,lag=0 replica_age0:ip=h,port=1,seconds="
+
+
+@pytest.mark.parametrize(
+    ("name", "figures", "level"),
+    [
+        ("certificate", CERTIFICATE(NOW + 14 * DAY + 1), None),
+        ("certificate", CERTIFICATE(NOW + 14 * DAY), Level.WARNING),
+        ("certificate", CERTIFICATE(NOW + 2 * DAY), Level.CRITICAL),
+        ("certificate", CERTIFICATE(NOW - 1), Level.CRITICAL),
+        ("disk", DISK(1000, 101, 1), None),
+        ("disk", DISK(1000, 100, 1), Level.WARNING),
+        ("disk", DISK(1000, 20, 1), Level.CRITICAL),
+        ("disk", DISK(1000, 500, 501), Level.WARNING),
+        ("disk", DISK(1000 * GIGABYTE, 11 * GIGABYTE, 1), None),
+        ("disk", "disk_writable:0", Level.CRITICAL),
+        ("buffers", f"mem_clients_normal:{(64 << 20) - 1}", None),
+        ("buffers", f"mem_clients_normal:{64 << 20}", Level.WARNING),
+        ("buffers", "mem_clients_normal:99 total_system_memory:1000", None),
+        ("buffers", "mem_clients_normal:100 total_system_memory:1000", Level.WARNING),
+        ("replica", f"{REPLICA}9", None),
+        ("replica", f"{REPLICA}10", Level.WARNING),
+        ("backup", "backup_restorable:0", Level.WARNING),
+        ("split", "shape_obstacle:full shape_move_problem:full", Level.WARNING),
+        ("split", "shape_obstacle:full shape_move_problem:full shape_stuck:1", None),
+        ("split", "shape_obstacle:saving shape_move_problem:full", None),
+        ("failover", "failover_readiness:ready", None),
+        ("failover", "failover_readiness:degraded", Level.WARNING),
+        ("failover", "failover_readiness:impossible", Level.CRITICAL),
+    ],
+)
+def test_both_sides_of_a_threshold(name, figures, level):
+    found = [one.level for one in findings(figures=figures) if one.name == name]
+    assert found == ([level] if level else [])
+
+
+@pytest.mark.parametrize("holder", ["used_memory", "mem_clients_normal", "mem_pubsub"])
+def test_a_lower_maxmemory_is_advised_only_if_data_holds_the_memory(holder):
+    figures = f"total_system_memory:400 used_memory_rss:385 used_memory:3 {holder}:280"
+    (found,) = (one for one in findings(figures=figures) if one.name == "machine")
+    assert ("maxmemory" in found.remedy) == (holder == "used_memory")
+
+
+def test_nothing_passes_on_a_server_that_cannot_be_read():
+    diagnosis = diagnose(Reading.refused(NOW, "NOAUTH"))
+    assert (diagnosis.findings, list(diagnosis.unchecked)) == ([], [one.name for one in CHECKS])

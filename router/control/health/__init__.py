@@ -1,0 +1,1 @@
+"""Measures what INFO health reports: failover readiness, replica age, certificates and disk."""

@@ -1,0 +1,49 @@
+"""Builds INFO's health section, which has the evidence that only the health checks need."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING
+
+from router.common.info import Fields
+from router.control.clients.busy_scripts import SCRIPT, running
+from router.control.info.figures import Figures
+from sessions.net.tls_reload import SWITCHES
+
+if TYPE_CHECKING:
+    from router.acl.users import Acl
+    from router.config import Config
+    from router.control.clients.client_pause import ClientPause
+    from router.control.health.monitor import HealthMonitor
+    from router.control.lifecycle.endpoint import Endpoint
+
+
+def health(
+    figures: Figures,
+    config: Config,
+    acl: Acl,
+    pause: ClientPause,
+    endpoint: Endpoint,
+    health_monitor: HealthMonitor,
+) -> Fields:
+    paused = max(math.ceil(pause.until - pause.clock()), 0) if pause.mode else 0
+    fields: Fields = [
+        *figures.disk,
+        ("client_pause_seconds", paused),
+        (
+            "requirepass_overridden",
+            int(bool(config["requirepass"]) and acl.default.nopass and acl.default.enabled),
+        ),
+        *health_monitor.readiness,
+    ]
+    for script in running(figures.stats.supervisor.plan.page)[:1]:
+        fields.append(("busy_script", "SCRIPT" if script.state & SCRIPT else "FUNCTION"))
+    for index, one in enumerate(figures.replication.replicas):
+        if one.is_synced:
+            age = health_monitor.offsets.age_seconds(one.offset, time.monotonic())
+            fields.append((f"replica_age{index}", f"ip={one.ip},port={one.port},seconds={age}"))
+    if any(config[name] for name in SWITCHES):
+        for index, (name, end) in enumerate(endpoint.certificates.expiry_times.items()):
+            fields.append((f"certificate{index}", f"directive={name},expires_at={end}"))
+    return fields

@@ -1,0 +1,142 @@
+"""Checks that the server can write its files, and could restart from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardctl.common.render import human, number
+from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
+from shardctl.diagnosis.checks.reading import Reading, Source
+
+FSYNC_SECONDS: Final = Limits(3, 10)
+DISK_PERCENT: Final = Limits(90, 98)
+DISK_BYTES_AMPLE: Final = 10 << 30
+"""A disk is not nearly full while it has this much room beyond a copy of the data."""
+
+
+def _failed(reading: Reading, what: str) -> Finding:
+    return wrong(
+        f"{what}; writes may be rejected with MISCONF.",
+        f"See the server log, and check free space and permissions in {reading.directory}.",
+    )
+
+
+@check("unloaded")
+def unloaded(reading: Reading) -> Iterator[Finding]:
+    """The start skipped a snapshot or an AOF that may be wanted"""
+    kind, directory = reading.info.get("shardis_unloaded_data"), reading.directory
+    if kind == "rdb":
+        yield wrong(
+            f"The snapshot in {directory} was not loaded: the server started with appendonly yes.",
+            "To load it instead of the current data, run SHUTDOWN NOSAVE, start with --appendonly "
+            "no, then run CONFIG SET appendonly yes. Use appendonly yes for all later starts. "
+            "After the next save, only its copy in superseded-* is left: see the server log.",
+        )
+    elif kind == "aof":
+        yield wrong(
+            f"The AOF in {directory} was not loaded: the server started with appendonly no.",
+            "To load it instead of the current data, restart with --appendonly yes. Do not use "
+            "CONFIG SET for this: it overwrites the AOF. If the AOF is obsolete, delete it.",
+        )
+
+
+@check("files", Source.CONFIG, Source.FILES)
+def files(reading: Reading) -> Iterator[Finding]:
+    """The data files would not load"""
+    save = "BGREWRITEAOF" if reading.count("aof_enabled") else "BGSAVE"
+    for is_fatal, text in reading.file_problems:
+        if is_fatal:
+            yield wrong(f"{text}.", f"Run {save} to write new files before a restart.")
+        else:
+            yield risk(f"{text}.", "This affects the next start.")
+
+
+@check("snapshot")
+def snapshot(reading: Reading) -> Iterator[Finding]:
+    """The last snapshot failed"""
+    if "shardis_merged_copy_status" in reading.info:
+        yield wrong(
+            f"{reading.settings.get('dbfilename', 'dump.rdb')} could not be updated, so a copy of "
+            "it is not a current backup.",
+            f"See the server log, and check free space in {reading.directory}. If you do not need "
+            "that file, run 'shardctl config set rdb-merged-copy no'.",
+        )
+    elif reading.info.get("rdb_last_bgsave_status") == "err":
+        yield _failed(reading, "The last snapshot could not be saved")
+
+
+@check("log")
+def aof(reading: Reading) -> Iterator[Finding]:
+    """The last AOF write or rewrite failed"""
+    if reading.info.get("aof_last_write_status") == "err":
+        yield _failed(reading, "The last write to the append-only file failed")
+    if reading.info.get("aof_last_bgrewrite_status") == "err":
+        yield _failed(reading, "The last rewrite of the append-only file failed")
+
+
+@check("fsync", limits=FSYNC_SECONDS)
+def fsync(reading: Reading) -> Iterator[Finding]:
+    """Age of the oldest unsynced AOF write, in seconds"""
+    seconds = max((one.get("unsynced_ms", 0) for one in reading.status.shards), default=0) / 1000
+    if seconds >= FSYNC_SECONDS.warning:
+        yield note(
+            f"AOF fsync is {seconds:.0f} s behind.",
+            "A power failure would lose these writes. Check the disk's load with 'iostat -x 1'.",
+            FSYNC_SECONDS.level(seconds),
+        )
+    if delays := reading.count("aof_delayed_fsync"):
+        yield advice(
+            f"A slow disk delayed the AOF fsync {number(delays)} times.",
+            "A power failure at such a moment could lose more than a second of writes. Use a "
+            "faster or dedicated disk.",
+        )
+
+
+@check("disk", Source.HEALTH, Source.DISK, limits=DISK_PERCENT)
+def disk(reading: Reading) -> Iterator[Finding]:
+    """Percentage of the disk used, unless 10 GB are spare; or no room or right to save"""
+    if reading.is_volatile:
+        return
+    if reading.info.get("disk_writable") == "0":
+        yield risk(
+            f"The server cannot write to {reading.directory}, so the next save will fail.",
+            "Give the server's user that directory with chown, or mount it read-write.",
+            Level.CRITICAL,
+        )
+    if not (total := reading.count("disk_total_bytes")):
+        return
+    free, data = reading.count("disk_free_bytes"), reading.status.used_memory
+    percent = 100 * (total - free) / total
+    if free < data or (percent >= DISK_PERCENT.warning and free < data + DISK_BYTES_AMPLE):
+        yield risk(
+            f"The disk of {reading.directory} has {human(free)} of {human(total)} free, and a save "
+            f"or an AOF rewrite can need {human(data)}.",
+            "Writes fail with MISCONF once it is full. See what takes the space with 'du -h', or "
+            "enlarge the volume.",
+            max(DISK_PERCENT.level(percent), Level.WARNING),
+        )
+
+
+@check("persistence", Source.CONFIG)
+def persistence(reading: Reading) -> Iterator[Finding]:
+    """Persistence is off on a server that is not a cache, or that has replicas"""
+    if not reading.is_volatile:
+        return
+    # The remedy would overwrite unloaded files.
+    has_files, replication = "shardis_unloaded_data" in reading.info, reading.status.replication
+    if reading.status.keys and reading.policy == "noeviction" and not has_files:
+        yield advice(
+            "Persistence is disabled: all data will be lost when the server stops.",
+            "To keep the data, run 'shardctl config set appendonly yes', and add that "
+            "setting to the config file or command line: a restart ignores the AOF without it.",
+        )
+    if replication.link is None and replication.replicas:
+        yield advice(
+            "This primary has no persistence. If it restarts empty, it empties its replicas too.",
+            "Enable the AOF with CONFIG SET and in the config file, or do not restart the server "
+            "automatically.",
+        )
+
+
+CHECKS: Final = (unloaded, files, snapshot, aof, fsync, disk, persistence)
