@@ -107,10 +107,20 @@ export function warn({ alerts, advice, unchecked, server, problem }) {
   const signature = JSON.stringify([alerts, advice, unchecked]);
   if (list.dataset.shown === signature) return;
   list.dataset.shown = signature;
-  list.replaceChildren(...[...alerts, ...advice].map((alert) => element("li", {},
-    element("strong", { class: "level", "data-level": alert.level }, alert.text),
-    element("small", {}, alert.advice))));
-  if (!alerts.length && !problem) list.prepend(element("li", { class: "quiet" }, "No active alerts."));
-  list.append(...unchecked.map(({ names, reason }) => element("li", { class: "quiet" },
-    problem ? `The stats on this page are not current. ${reason}` : `Unchecked: ${names.join(", ")}. ${reason}`)));
+  const quiet = (text) => element("li", { class: "quiet" }, text);
+  const wasOpen = list.querySelector("details")?.open;
+  list.replaceChildren(...alerts.map(finding));
+  if (problem) return list.append(quiet(`The stats on this page are not current. ${problem}`));
+  if (!alerts.length) list.append(quiet("No active alerts."));
+  const skipped = unchecked.flatMap((one) => one.names).length;
+  if (!advice.length && !skipped) return;
+  const counts = [advice.length && `Advice (${advice.length})`, skipped && `Unchecked (${skipped})`];
+  const details = element("details", {}, element("summary", {}, counts.filter(Boolean).join(", ")),
+    element("ul", {}, ...advice.map(finding), ...unchecked.map((one) => quiet(`Unchecked: ${one.names.join(", ")}. ${one.reason}`))));
+  details.open = wasOpen;
+  list.append(element("li", {}, details));
+}
+
+function finding({ level, text, advice }) {
+  return element("li", {}, element("strong", { class: "level", "data-level": level }, text), element("small", {}, advice));
 }

@@ -52,8 +52,9 @@ class OutputGuard:
         growth = LOOKAHEAD_CHECKS * (held - sum(before[one] for one in stalled))
         needed = limit * FREE_SHARE_MIN + min(growth, limit * LOOKAHEAD_SHARE_MAX)
         for session in sorted(stalled, key=unsent.__getitem__, reverse=True):
-            if free >= needed:
-                break
+            # A MONITOR's output has no end, and its feed takes memory in every process too.
+            if free >= needed and (session.monitoring is None or free >= unsent[session]):
+                continue
             logger.warning(
                 "Only %d of %d MB of memory are free, and client %d has %d MB of unread output",
                 *(max(free, 0) >> 20, limit >> 20, session.id, unsent[session] >> 20),

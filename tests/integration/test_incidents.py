@@ -185,6 +185,7 @@ def test_a_split_that_does_not_fit_is_named(start):
 
 def test_a_shard_without_its_share_calls_for_a_rebalance(start):
     server = start(shards=2)
+    call(server, "MSET", *range(4000))
     assert shardctl(server, "move", "8192-14000", "--to", 0).returncode == 0
     assert "shardctl rebalance" in findings(server)["rebalance"]
     assert shardctl(server, "rebalance", "--yes").returncode == 0

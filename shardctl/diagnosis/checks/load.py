@@ -114,7 +114,7 @@ def rebalance(reading: Reading) -> Iterator[Finding]:
     if is_resizing(status) or status.shape.get("mode") not in ("auto", "fixed"):
         return
     least, share = min(status.shards, key=lambda one: one["slots"]), SHARE_MIN / len(status.shards)
-    if least["slots"] < share * status.owned and least["keys"] <= share * status.keys:
+    if least["slots"] < share * status.owned and least["keys"] < share * status.keys:
         problem = reading.info.get("shape_move_problem")
         yield note(
             f"Shard {least['index']} of {len(status.shards)} has only {number(least['slots'])} "

@@ -67,7 +67,7 @@ def buffers(reading: Reading) -> Iterator[Finding]:
         remedy = "See 'shardctl clients --sort memory'. maxmemory-clients limits them."
         if client := reading.largest_client:
             fields = (f"{x}={client[x]}" for x in ("id", "addr", "name", "cmd") if client.get(x))
-            what += f" The largest, {human(int(client['tot-mem']))}, is of {' '.join(fields)}."
+            what += f" The largest, {human(int(client['tot-mem']))}, belongs to {' '.join(fields)}."
             remedy = f"If it has stopped reading, run CLIENT KILL ID {client['id']}. {remedy}"
         yield risk(what, remedy)
     if count := reading.count("evicted_clients"):

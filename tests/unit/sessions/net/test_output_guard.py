@@ -22,9 +22,21 @@ from sessions.net import output_guard
     ],
 )
 def test_only_stalled_clients_go_and_only_as_many_as_needed(monkeypatch, free, sizes, evicted):
+    assert victims(monkeypatch, free, sizes) == evicted
+
+
+@pytest.mark.parametrize(("free", "evicted"), [(400, []), (399, [0])])
+def test_a_monitor_may_hold_as_much_as_is_left(monkeypatch, free, evicted):
+    assert victims(monkeypatch, free, [(400, 400)], monitoring=object()) == evicted
+
+
+def victims(monkeypatch, free, sizes, monitoring=None):
     for name, size in ("memory_bytes", 1000), ("reserved_memory", 20), ("free_memory_bytes", free):
         monkeypatch.setattr(output_guard, name, Mock(return_value=size << 20))
-    guard, clients = output_guard.OutputGuard(), [Mock(id=n) for n in range(len(sizes))]
+    guard, clients = (
+        output_guard.OutputGuard(),
+        [Mock(id=n, monitoring=monitoring) for n in range(len(sizes))],
+    )
     for step in range(2):
         guard.check({one: sizes[one.id][step] << 20 for one in clients if sizes[one.id][step]})
-    assert [one.id for one in clients if one.evict.called] == evicted
+    return [one.id for one in clients if one.evict.called]
