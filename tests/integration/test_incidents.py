@@ -258,7 +258,8 @@ def test_an_aclfile_that_removes_the_password_is_named(start, tmp_path):
 @pytest.mark.parametrize("command", [[], ["redis-server"]])
 def test_the_image_refuses_a_directory_that_it_cannot_write(tmp_path, monkeypatch, command):
     (data := tmp_path / "data").mkdir(0o555)
-    (file := tmp_path / "a.conf").write_text(f"dir {data}\nport {free_port()}\n")
+    port = free_port()
+    (file := tmp_path / "a.conf").write_text(f"dir {data}\nport {port}\n")
     (program := tmp_path / "shardis-server").write_text(
         f'#!/bin/sh\nexec {sys.executable} -m shardis "$@"'
     )
@@ -274,6 +275,11 @@ def test_the_image_refuses_a_directory_that_it_cannot_write(tmp_path, monkeypatc
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, text=True) as server:
         try:
             assert any("Ready to accept" in line for line in server.stdout)
+            assert "[disk]" not in shardctl(None, "doctor", "-p", port).stdout
+            shardctl(None, "config", "set", "save", "3600 1", "-p", port)
+            report = shardctl(None, "doctor", "-p", port).stdout
+            shardctl(None, "config", "set", "save", "", "-p", port)  # or it could not shut down
+            assert "cannot write to" in report
         finally:
             server.terminate()
             server.communicate()

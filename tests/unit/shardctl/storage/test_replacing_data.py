@@ -167,7 +167,9 @@ def test_skipped_data_is_reported_until_it_is_loaded(
     assert run(command, inputs[command], data, "--force").exit_code == 0
     right = kind == "aof"
     starts = [start(data, appendonly=on) for on in (not right, not right, right, not right)]
-    assert [place.unloaded for place in starts] == [kind, kind, "", ""]
+    # A start without the AOF reports it, because it may be newer than a foreign snapshot.
+    later = ["aof", ""] if kind == "rdb" else ["", "aof"]
+    assert [place.unloaded for place in starts] == [kind, kind, *later]
 
 
 def test_export_overwrites_only_rdb_files(data: Path, tmp_path: Path) -> None:
