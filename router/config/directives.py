@@ -104,7 +104,7 @@ OWN: Final = (
     Directive("native-lane", Bool(), "yes"),
     Directive("pipeline-order", Choice(("concurrent", "strict")), "concurrent"),
     Directive("zeromq-io-threads", Bool(), "no", IMMUTABLE),
-    Directive("sched-batch", Choice(("auto", "yes", "no")), "auto", IMMUTABLE),
+    Directive("sched-batch", Choice(("auto", "yes", "no")), "no", IMMUTABLE),
     Directive("worker-cpulist", Text(unset=True, check=processor_list), "", IMMUTABLE),
     Directive("shard-cpulist", Text(unset=True, check=processor_list), "", IMMUTABLE),
     Directive("spin-microseconds", Integer(-1, 1_000_000), "-1", IMMUTABLE),

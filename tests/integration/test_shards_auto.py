@@ -36,7 +36,7 @@ def is_batch(server):
 
 @pytest.mark.parametrize("extra", [AOF, RDB, ()], ids=["aof", "rdb", "none"])
 def test_new_data_splits_and_merges_and_a_restart_keeps_its_shape(own_server, extra):
-    server = own_server(shards=0, workers=1, extra=extra)
+    server = own_server(shards=0, workers=1, extra=(*extra, "--sched-batch", "auto"))
     assert summary(server) == ("auto", 1)
     call(server, "DEBUG", "POPULATE", 2000)
     if extra == AOF:

@@ -621,8 +621,9 @@ def test_processes_that_share_processors_run_in_batches(
     processors: int, batch: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sizing, "processors", lambda: processors)
-    config = read_command_line(["--shards", "2", "--io-workers", "1"])
+    config = read_command_line(["--shards", "2", "--io-workers", "1", "--sched-batch", "auto"])
     assert config["sched-batch"] == batch
+    assert read_command_line(["--shards", "8"])["sched-batch"] == "no"
     assert read_command_line(["--sched-batch", "no"])["sched-batch"] == "no"
 
 

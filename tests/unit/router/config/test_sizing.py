@@ -35,7 +35,8 @@ def test_new_data_starts_with_one_shard(
 
 def test_a_stored_count_replaces_only_the_default(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sizing, "processors", lambda: 8)
-    automatic, explicit = read_command_line([]), read_command_line(["--shards", "3"])
+    batch = ["--sched-batch", "auto"]
+    automatic, explicit = read_command_line(batch), read_command_line([*batch, "--shards", "3"])
     for config in (automatic, explicit):
         sizing.resolve_sizing(config, stored_shards=8, auto=False)
     assert (automatic["shards"], automatic["sched-batch"]) == (8, "yes")
