@@ -94,19 +94,33 @@ function explainShape({ shape, shards }) {
   say(find("#shape span"), `${shape.reason}. ${shape.outlook.replace(/\.$/, "")}.`);
 }
 
-function warn({ alerts, server }) {
+/** Show the results of the health checks. A frame with a `problem` has no stats. */
+export function warn({ alerts, advice, unchecked, server, problem }) {
   const health = find("#health");
-  const worst = alerts[0]?.level || "good";
+  const worst = problem ? "critical" : alerts[0]?.level || "good";
   health.dataset.level = worst;
   const many = alerts.length > 1 ? `${alerts.length} alerts` : "1 alert";
-  if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
+  if (problem) say(health, alerts[0]?.text || problem);
+  else if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
   else say(health, worst === "good" ? "Healthy" : many);
   const list = find("#alerts ul");
-  const signature = JSON.stringify(alerts);
+  const signature = JSON.stringify([alerts, advice, unchecked]);
   if (list.dataset.shown === signature) return;
   list.dataset.shown = signature;
-  list.replaceChildren(...alerts.map((alert) => element("li", {},
-    element("strong", { class: "level", "data-level": alert.level }, alert.text),
-    element("small", {}, alert.advice))));
-  if (!alerts.length) list.append(element("li", { class: "quiet" }, "No active alerts."));
+  const quiet = (text) => element("li", { class: "quiet" }, text);
+  const wasOpen = list.querySelector("details")?.open;
+  list.replaceChildren(...alerts.map(finding));
+  if (problem) return list.append(quiet(`The stats on this page are not current. ${problem}`));
+  if (!alerts.length) list.append(quiet("No active alerts."));
+  const skipped = unchecked.flatMap((one) => one.names).length;
+  if (!advice.length && !skipped) return;
+  const counts = [advice.length && `Advice (${advice.length})`, skipped && `Unchecked (${skipped})`];
+  const details = element("details", {}, element("summary", {}, counts.filter(Boolean).join(", ")),
+    element("ul", {}, ...advice.map(finding), ...unchecked.map((one) => quiet(`Unchecked: ${one.names.join(", ")}. ${one.reason}`))));
+  details.open = wasOpen;
+  list.append(element("li", {}, details));
+}
+
+function finding({ level, text, advice }) {
+  return element("li", {}, element("strong", { class: "level", "data-level": level }, text), element("small", {}, advice));
 }
