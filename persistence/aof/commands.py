@@ -37,13 +37,14 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
     """
     keyspace = Keyspace(databases, bytes(16), 1)
     context = Context(keyspace, Settings({}), None, databases)  # type: ignore[arg-type]
-    loader = RdbLoader(keyspace, data, preamble=True, checked=False, relaxed=True)
+    loader = RdbLoader(keyspace, data, preamble=True, checked=False, relaxed=True, chunked=True)
     selected = None
     done = False
     while not done:
         done = loader.step(1)
         if loader.is_in_value:
             yield b""
+            continue
         for database in range(databases):
             keys = list(keyspace.keys(database))
             if not keys:

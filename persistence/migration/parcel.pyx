@@ -781,6 +781,7 @@ cdef int parcel_put(Store *store, const Key *key, const uint8_t *data, size_t n)
     reader.p = data + sizeof(label)
     reader.end = data + n
     reader.failed = False
+    reader.feed = NULL
     reader.exact = True
     reader.rules = &rules if label.encoding == ENCODING_QUICKLIST else NULL
     if not decode_value(store, key.database, label.type, &reader, &decoded):

@@ -39,8 +39,8 @@ cdef struct CoreType:
     # Instead of `encode_part`, if parts are announced by address: list them, and write one.
     void (*list_nodes)(const void *value, void **nodes, Id *ids) noexcept nogil
     void (*encode_node)(Encoder *encoder, const void *node, const Id *id) noexcept nogil
-    bint has_node_ids           # `ids` and `id` are not NULL. Such nodes announce only themselves
-    # Optional: what follows the parts. It has no copy-on-write, so snapshots write the value whole.
+    bint has_node_ids           # `ids` and `id` are not NULL
+    # Optional: what follows the parts. Only streams have one (stream_trailer.pxd).
     void (*encode_trailer)(Encoder *encoder, const void *value) noexcept nogil
 
     # Add the next piece from another shard to a large value, and log it to a PieceLog.

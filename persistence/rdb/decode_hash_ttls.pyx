@@ -5,7 +5,9 @@ from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t
 from persistence.rdb.dialect cimport RDB_HASH_VALKEY
 from persistence.rdb.hash_ttls cimport has_base, is_listpack_ex
 from persistence.rdb.packs cimport read_pack
-from persistence.rdb.reader cimport Text, read_length, read_string, take, text_free
+from persistence.rdb.reader cimport (
+    Text, has_input, read_length, read_string, stores_member, take, text_free,
+)
 from protocol.native cimport load64
 from shards.types.field_ttls cimport DEADLINE_MAX, ENCODING_LISTPACK_EX
 from shards.types.hash cimport HashItem, free_hash, hash_set, hash_set_deadline, hash_will_grow
@@ -37,7 +39,7 @@ cdef void add_timed_fields(Hash *hash, uint8_t type, uint64_t base, Reader *read
                            uint64_t *left) noexcept nogil:
     cdef Text field, value
     cdef uint64_t deadline = 0
-    while left[0] and reader.p < reader.end:
+    while left[0] and has_input(reader, 1):
         if type != RDB_HASH_VALKEY:
             deadline = read_length(reader)
             if deadline:
@@ -49,9 +51,9 @@ cdef void add_timed_fields(Hash *hash, uint8_t type, uint64_t base, Reader *read
             if type == RDB_HASH_VALKEY:
                 deadline = read_time(reader)
                 deadline = 0 if deadline == UINT64_MAX else max(deadline, <uint64_t>1)
-            if deadline > <uint64_t>INT64_MAX or not add_field(
+            if deadline > <uint64_t>INT64_MAX or (stores_member(reader, &field) and not add_field(
                     hash, <const char *>field.data, field.n, <const char *>value.data, value.n,
-                    deadline):
+                    deadline)):
                 reader.failed = True
             text_free(&value)
         text_free(&field)

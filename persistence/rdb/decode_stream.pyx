@@ -8,7 +8,7 @@ from persistence.rdb.dialect cimport RDB_STREAM_LISTPACKS_4, RDB_STREAM_LISTPACK
 from persistence.rdb.encode cimport RDB_STREAM_LISTPACKS, RDB_STREAM_LISTPACKS_3
 from persistence.rdb.packs cimport read_pack
 from persistence.rdb.reader cimport (
-    Reader, Text, read_claim, read_length, read_string, swapped64, take, text_free,
+    Reader, Text, is_dry_run, read_claim, read_length, read_string, swapped64, take, text_free,
 )
 from protocol.native cimport load64
 from shards.keyspace.store cimport Store, store_pool
@@ -152,6 +152,9 @@ cdef bint decode_nodes(Pool *pool, Stream *stream, Id *last, Reader *reader) noe
         if not node_is_sound(pack, base, last, &live):
             listpack_free(pool, pack)
             return False
+        if is_dry_run(reader):
+            listpack_free(pool, pack)
+            continue
         idtree_insert(pool, &stream.nodes, base, pack)
         stream.bytes += pool.bytes - before
     stream.length = read_length(reader)
@@ -224,6 +227,8 @@ cdef bint assign_pending(Pool *pool, Stream *stream, Group *group, Consumer *con
         if one == NULL or one.assigned:
             return False
         one.assigned = True
+        if is_dry_run(reader):
+            continue
         pending = stream_assign(pool, stream, group, one.id, consumer)
         pending.delivered_ms = one.delivered_ms
         pending.deliveries = one.deliveries

@@ -164,6 +164,7 @@ def restore(ctx, bytes key not None, bytes payload not None, database=None) -> R
     reader.failed = False
     reader.exact = False
     reader.rules = NULL
+    reader.feed = NULL
     cdef uint8_t type = value_type(load16(reader.end), data[0])
     if is_templated(type):
         restored.waits = decode_templated(restored.keyspace.store, restored.key.database, type,

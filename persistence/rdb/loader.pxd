@@ -2,11 +2,11 @@
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
+from persistence.rdb.chunked cimport ChunkedValue, Purpose
 from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.dialect cimport OPCODE_NO_EVICT
 from persistence.rdb.rdb cimport OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ, OPCODE_IDLE
 from persistence.rdb.reader cimport Reader
-from persistence.rdb.stepwise cimport Steps
 from shards.keyspace.keyspace cimport Key, Keyspace
 
 cdef class RdbLoader:
@@ -27,9 +27,13 @@ cdef class RdbLoader:
     cdef int64_t expire_ms              # of the next key
     cdef int64_t idle_seconds
     cdef int frequency
-    cdef Steps steps                    # of the next key's value, or None
-    cdef readonly bint is_in_value      # they have more to do
-    cdef readonly dict spans            # of the large values that were decoded in steps
+    cdef bint chunked
+    cdef bint partial
+    cdef bint drops_long
+    cdef ChunkedValue long_value        # the one that is being read, or None
+    cdef bytes long_key
+    cdef uint8_t long_type              # as in the file
+    cdef readonly dict spans            # of the long module values
     cdef readonly int version           # of the file; 0: not known yet
     cdef readonly bint done
     cdef readonly uint64_t loaded       # keys
@@ -53,6 +57,10 @@ cdef class RdbLoader:
     cdef bint decode(self, uint8_t type, uint32_t database, Decoded *decoded) except -1
     cdef int read_key(self, uint8_t type) except -1
     cdef int read_value(self, uint8_t type, const Key *key) except -1
+    cdef int begin_long_value(self, uint8_t type, const Key *key, Purpose purpose) except -1
+    # Read its next chunk. False: the input has run out.
+    cdef bint read_chunk(self) except -1
+    cdef int end_long_value(self) except -1
     cdef int refuse_key_metadata(self) except -1
     cdef int refuse(self, uint8_t type, const Key *key) except -1
 

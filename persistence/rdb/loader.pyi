@@ -16,12 +16,14 @@ class RdbLoader:
     replace: overwrite existing keys, instead of treating duplicates as corruption.
     checked: verify the file's checksum.
     relaxed: read a version newer than any known one, as long as its types and opcodes are known.
+    chunked: a step may end inside a long value. Flush no database while `is_in_value`.
+    partial: with `chunked`, the data may end inside a value; see `needs_input`.
+    drops_long: with `chunked`, long values are validated but not stored.
     """
 
     version: int  # the file's RDB version; 0 until it is read
     done: bool
-    is_in_value: bool  # the last step stopped in the middle of a value
-    # {(database, key): (start offset, end offset)} of large values that were decoded in steps.
+    # {(database, key): (start offset, end offset)} of module values that were read in chunks.
     spans: dict[tuple[int, bytes], tuple[int, int]]
     loaded: int  # the number of keys loaded
     expired: int  # keys skipped because they had expired
@@ -39,7 +41,20 @@ class RdbLoader:
         replace: bool = False,
         checked: bool = True,
         relaxed: bool = False,
+        chunked: bool = False,
+        partial: bool = False,
+        drops_long: bool = False,
     ) -> None: ...
+    @property
+    def is_in_value(self) -> bool:
+        """Whether the last step stopped in the middle of a value."""
+    @property
+    def needs_input(self) -> bool:
+        """Whether the data has ended inside a value, so that `extend` must come next."""
+    def extend(self, data: bytes | bytearray) -> None:
+        """Continue with the next part of a partial file."""
+    def close(self) -> None:
+        """Free a value that has been read in part."""
     @property
     def position(self) -> int:
         """The number of bytes read. Once done, the offset of any content after the RDB data."""
@@ -49,5 +64,5 @@ class RdbLoader:
     def step(self, budget_us: int) -> bool:
         """Load for about `budget_us`, and return True when done. Raises RdbError.
 
-        A single large value may exceed the budget.
+        Without `chunked`, a single large value may exceed the budget.
         """

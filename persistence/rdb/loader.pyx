@@ -21,6 +21,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from persistence.files.crc64 cimport crc64
+from persistence.rdb.chunked cimport CHECK, DECODE, SKIP, Task, chunked_value, is_long_value
 from persistence.rdb.decode cimport decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.dialect cimport (
@@ -36,7 +37,6 @@ from persistence.rdb.rdb cimport (
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from persistence.rdb.skip cimport skip_module_fields, skip_value
-from persistence.rdb.stepwise cimport steps_for, take_value
 from persistence.rdb.templates cimport (
     decode_templated, is_templated, read_template, skip_templated,
 )
@@ -48,13 +48,12 @@ from shards.keyspace.keyspace cimport Key, Keyspace, Store, store_hash, store_se
 from shards.keyspace.store cimport (
     FORM_SHORTEST, LISTEN_BEFORE, store_set_blob, store_set_usage, store_set_value,
 )
-from shards.memory.blob cimport Blob, blob_new
+from shards.memory.blob cimport Blob, blob_new, blob_release
 from shards.memory.moves cimport MOVE_BYTES_MIN, move_bytes
 from shards.types.registry cimport VERSION_BITS, module_name
 
 cdef enum:
     KEYS_PER_CLOCK = 32         # between two looks at the clock
-    STEPS_BYTES_MIN = 1 << 19   # with less input left, a value is decoded at once
     VERSION_CHECKSUM = 5        # the first with a checksum
 
 
@@ -69,10 +68,14 @@ cdef class RdbLoader:
     preamble: it is the base of a log, whose keys are as they were: expired ones come in, too.
     replace: keys that are there already are replaced, instead of being a mistake of the file.
     relaxed: a version newer than any known one is read, as long as its types and opcodes are known.
+    chunked: a step may end inside a long value. Flush no database while `is_in_value`.
+    partial: with `chunked`, the data may end inside a value; see `needs_input`.
+    drops_long: with `chunked`, long values are validated but not stored.
     """
 
     def __init__(self, Keyspace keyspace not None, data, *, bytes slots=None, bint preamble=False,
-                 bint replace=False, bint checked=True, bint relaxed=False):
+                 bint replace=False, bint checked=True, bint relaxed=False, bint chunked=False,
+                 bint partial=False, bint drops_long=False):
         if slots is not None and len(slots) != SLOTS:
             raise ValueError("a byte for each slot")
         self.keyspace = keyspace
@@ -81,6 +84,9 @@ cdef class RdbLoader:
         self.replace = replace
         self.checked = checked
         self.relaxed = relaxed
+        self.chunked = chunked
+        self.partial = partial
+        self.drops_long = drops_long
         self.templates = {}
         self.empty = []
         self.aux = []
@@ -88,10 +94,7 @@ cdef class RdbLoader:
         self.remarks = []
         self.spans = {}
         self.database = keyspace.store.physical[0]
-        PyObject_GetBuffer(data, &self.view, PyBUF_SIMPLE)
-        memset(&self.reader, 0, sizeof(Reader))
-        self.start = self.summed = self.reader.p = <const uint8_t *>self.view.buf
-        self.reader.end = self.start + self.view.len
+        open_input(self, data)
         self.forget_label()
 
     def __dealloc__(self):
@@ -102,10 +105,30 @@ cdef class RdbLoader:
         """How many bytes were read; once it is done, where the file's other content begins."""
         return self.reader.p - self.start
 
+    @property
+    def is_in_value(self):
+        return self.long_value is not None
+
+    @property
+    def needs_input(self):
+        return (self.long_value is not None and self.long_value.task.wanted > 0
+                and self.reader.p == self.reader.end)
+
+    def extend(self, data):
+        if not (self.partial and self.needs_input):
+            raise ValueError("the loader is not waiting for input")
+        PyBuffer_Release(&self.view)
+        open_input(self, data)
+
+    def close(self):
+        if self.long_value is not None:
+            self.long_value.close()
+            self.long_value = None
+
     def step(self, int64_t budget_us) -> bool:
         """Go on for about so long; whether all is loaded. Raises RdbError.
 
-        A single large value takes as long as it takes, unless its type has steps (stepwise.pxd).
+        A single large value takes as long as it takes, unless the loader is `chunked`.
         """
         cdef int64_t deadline = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000
         cdef Store *store = self.keyspace.store
@@ -116,8 +139,14 @@ cdef class RdbLoader:
         store.listening &= LISTEN_BEFORE
         try:
             while not self.done:
-                if self.is_in_value:
-                    self.is_in_value = self.steps.step()
+                if self.long_value is not None:
+                    if not self.read_chunk():
+                        if self.partial:
+                            break
+                        self.close()
+                        raise self.short_read()
+                    if self.long_value.done:
+                        self.end_long_value()
                     if clock_ns(CLOCK_MONOTONIC) >= deadline:
                         break
                     continue
@@ -298,8 +327,7 @@ cdef class RdbLoader:
 
     cdef int read_key(self, uint8_t type) except -1:
         cdef Store *store = self.keyspace.store
-        cdef const uint8_t *record = self.reader.p - 1
-        cdef size_t at
+        cdef bint is_skipped
         cdef Text name
         cdef Key key
         if not read_string(&self.reader, &name):
@@ -309,67 +337,80 @@ cdef class RdbLoader:
         key.database = self.database
         key.slot = key_slot(key.data, key.length)
         try:
-            if self.slots is not None and not self.slots[key.slot]:
-                if not self.skip(type):
-                    self.refuse(type, &key)
-            elif (self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
+            is_skipped = self.slots is not None and not self.slots[key.slot]
+            if (not is_skipped and self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
                     and not self.preamble and not store.replica):
-                if not self.skip(type):
-                    self.refuse(type, &key)
+                is_skipped = True
                 self.expired += 1
-            elif self.steps is None and begin_steps(self, type):
-                self.reader.p = record      # it is read again when they are done
-                return 0
-            else:
+            if self.chunked and is_long_value(
+                    &self.reader, value_type(self.version, type), self.partial):
+                return self.begin_long_value(
+                    type, &key, SKIP if is_skipped else CHECK if self.drops_long else DECODE)
+            if not is_skipped:
                 key.hash = store_hash(store, key.data, key.length)
-                at = self.reader.p - self.start
                 self.read_value(type, &key)
-                if self.steps is not None and self.position - at >= STEPS_BYTES_MIN:
-                    self.spans[key.database, key.data[:key.length]] = at, self.position
+            elif not self.skip(type):
+                self.refuse(type, &key)
         finally:
             text_free(&name)
-        self.steps = None
         self.forget_label()
         return 0
 
     cdef int read_value(self, uint8_t type, const Key *key) except -1:
-        cdef Store *store = self.keyspace.store
         cdef Decoded decoded
-        cdef Entry *entry
-        cdef Blob *blob
-        cdef uint64_t before
+        cdef Blob *blob = NULL
         cdef const uint8_t *value = self.reader.p
-        cdef bint is_decoded = self.steps is not None and take_value(
-            self.steps, store, key.database, &self.reader, &decoded)
-        if not is_decoded and not self.decode(type, key.database, &decoded):
+        if not self.decode(type, key.database, &decoded):
             if type == RDB_MODULE:
                 refuse_if_unsupported(self.reader, value, key)
             if not self.reader.empty:
                 self.refuse(type, key)
             self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))
             return 0
-        before = size_of(store, key.database)
         if (decoded.type == TYPE_STRING and decoded.text.owned != NULL
                 and decoded.text.n >= MOVE_BYTES_MIN):
             blob = blob_new(decoded.text.n, decoded.text.n, False)
             move_bytes(<char *>blob.data, <const char *>decoded.text.owned, decoded.text.n)
             text_free(&decoded.text)
-            entry = store_set_blob(store, key, blob, self.expire_ms)
-        elif decoded.type == TYPE_STRING:
-            entry = store_set_string(
-                store, key, <const char *>decoded.text.data, decoded.text.n, self.expire_ms,
-                FORM_SHORTEST)
-            text_free(&decoded.text)
-        else:
-            entry = store_set_value(
-                store, key, decoded.type, decoded.encoding, decoded.value, self.expire_ms)
-        if self.idle_seconds >= 0 or self.frequency >= 0:
-            store_set_usage(store, entry, self.idle_seconds, self.frequency)
-        self.loaded += 1
-        if store.databases[key.database].size == before and not self.replace:
-            text = PyBytes_FromStringAndSize(key.data, key.length).decode(errors="replace")
-            raise RdbError(
-                f"RDB has duplicated key '{redacted(text)}'\nDuplicated key found in RDB file")
+        return store_decoded(self, key, &decoded, blob)
+
+    cdef int begin_long_value(self, uint8_t type, const Key *key, Purpose purpose) except -1:
+        self.long_key = key.data[:key.length]
+        self.long_type = type
+        self.long_value = chunked_value(
+            self.keyspace, self.database, value_type(self.version, type), purpose)
+        return 0
+
+    cdef bint read_chunk(self) except -1:
+        if self.needs_input:
+            return False
+        self.reader.p += self.long_value.feed(self.reader.p, self.reader.end - self.reader.p)
+        return True
+
+    cdef int end_long_value(self) except -1:
+        cdef Task *task = &self.long_value.task
+        cdef size_t length = self.long_value.consumed
+        cdef Decoded decoded = task.decoded
+        cdef Blob *blob = task.blob
+        cdef Key key
+        key.data, key.length, key.database = self.long_key, len(self.long_key), self.database
+        key.slot = key_slot(key.data, key.length)
+        key.hash = store_hash(self.keyspace.store, key.data, key.length)
+        try:
+            if not task.is_valid and task.reader.empty:
+                self.empty.append(self.long_key)
+            elif not task.is_valid:
+                if task.type == RDB_MODULE and length <= <size_t>(self.reader.p - self.start):
+                    refuse_if_unsupported(self.reader, self.reader.p - length, &key)
+                raise corrupt_value(self, self.long_type, &key)
+            elif task.purpose == DECODE:
+                task.decoded.value, task.decoded.text.owned, task.blob = NULL, NULL, NULL
+                store_decoded(self, &key, &decoded, blob)
+                if task.type == RDB_MODULE and not self.partial:
+                    self.spans[key.database, self.long_key] = self.position - length, self.position
+        finally:
+            self.close()
+        self.forget_label()
         return 0
 
     cdef int refuse_key_metadata(self) except -1:
@@ -383,13 +424,54 @@ cdef class RdbLoader:
             raise RdbError(refusal(key.data[:key.length], what))
         if self.reader.p >= self.reader.end:
             raise self.short_read()
-        name = shown_key(key.data[:key.length])
-        raise RdbError(
-            self.at_offset(
-                f"Unknown RDB type or corrupt value (type {type}): integrity check failed "
-                f"for key {name}" + ", or it exceeds a size limit" * (type == RDB_MODULE)
-            )
+        raise corrupt_value(self, type, key)
+
+
+cdef object corrupt_value(RdbLoader loader, uint8_t type, const Key *key):
+    name = shown_key(key.data[:key.length])
+    return RdbError(
+        loader.at_offset(
+            f"Unknown RDB type or corrupt value (type {type}): integrity check failed "
+            f"for key {name}" + ", or it exceeds a size limit" * (type == RDB_MODULE)
         )
+    )
+
+
+cdef int open_input(RdbLoader loader, data) except -1:
+    PyObject_GetBuffer(data, &loader.view, PyBUF_SIMPLE)
+    memset(&loader.reader, 0, sizeof(Reader))
+    loader.start = loader.summed = loader.reader.p = <const uint8_t *>loader.view.buf
+    loader.reader.end = loader.start + loader.view.len
+    return 0
+
+
+cdef int store_decoded(RdbLoader loader, const Key *key, Decoded *decoded, Blob *blob) except -1:
+    """Store a value and take it over. A string is in `blob`, unless that is NULL."""
+    cdef Store *store = loader.keyspace.store
+    cdef uint64_t before = size_of(store, key.database)
+    cdef Entry *entry
+    if blob != NULL and blob.length > store.inline_bytes_max:
+        entry = store_set_blob(store, key, blob, loader.expire_ms)
+    elif blob != NULL:
+        entry = store_set_string(
+            store, key, blob.data, blob.length, loader.expire_ms, FORM_SHORTEST)
+        blob_release(blob)
+    elif decoded.type == TYPE_STRING:
+        entry = store_set_string(
+            store, key, <const char *>decoded.text.data, decoded.text.n, loader.expire_ms,
+            FORM_SHORTEST)
+        text_free(&decoded.text)
+    else:
+        entry = store_set_value(
+            store, key, decoded.type, decoded.encoding, decoded.value, loader.expire_ms)
+    if loader.idle_seconds >= 0 or loader.frequency >= 0:
+        store_set_usage(store, entry, loader.idle_seconds, loader.frequency)
+    loader.loaded += 1
+    if store.databases[key.database].size == before and not loader.replace:
+        text = PyBytes_FromStringAndSize(key.data, key.length).decode(errors="replace")
+        raise RdbError(
+            f"RDB has duplicated key '{redacted(text)}'\nDuplicated key found in RDB file")
+    return 0
 
 
 cdef int refuse_if_unsupported(Reader reader, const uint8_t *value, const Key *key) except -1:
@@ -399,14 +481,6 @@ cdef int refuse_if_unsupported(Reader reader, const uint8_t *value, const Key *k
     if what is not None and not reader.failed:
         raise RdbError(refusal(key.data[:key.length], what))
     return 0
-
-
-cdef bint begin_steps(RdbLoader loader, uint8_t type) except -1:
-    """Take the first step of the value at the reader, if it has steps; whether more remain."""
-    if type == RDB_MODULE and loader.reader.end - loader.reader.p >= STEPS_BYTES_MIN:
-        loader.steps = steps_for(&loader.reader)
-        loader.is_in_value = loader.steps is not None and loader.steps.step()
-    return loader.is_in_value
 
 
 NO_DICTIONARIES = b"\0", b"\2\0\0"     # RediSearch's records before and after the keys

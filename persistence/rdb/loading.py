@@ -81,6 +81,7 @@ class Loading:
             "relaxed": relaxed,
             "replace": replace,
             "preamble": preamble,
+            "chunked": True,
         }
         self._on_libraries = on_libraries
         self._file: tuple[RdbLoader, mmap.mmap | bytes] | None = None

@@ -21,8 +21,9 @@ cdef double load_double(Decoder *decoder) noexcept nogil
 # True: the caller calls text_free afterwards.
 cdef bint load_string(Decoder *decoder, Text *text) noexcept nogil
 cdef bint load_failed(const Decoder *decoder) noexcept nogil
-# Copy a loaded string to its place in the value.
-cdef void fill_table(void *table, const Text *text) noexcept nogil
+# Load a string that is valid whatever its bytes are, and then move it to its place in the value.
+cdef bint load_table_string(Decoder *decoder, Text *text) noexcept nogil
+cdef void fill_table(Decoder *decoder, void *table, const Text *text) noexcept nogil
 
 # Until the next call, `save_string` and `fill_table` copy no bytes for this Encoder or Decoder.
 # They append each table's memory to the Buffer `tables` instead, as an empty Buffer.

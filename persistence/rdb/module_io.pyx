@@ -7,8 +7,12 @@ from persistence.rdb.encode cimport Compression, encode_length, encode_string
 from persistence.rdb.module_format cimport (
     MODULE_DOUBLE, MODULE_STRING, MODULE_UNSIGNED, ModuleOpcode,
 )
-from persistence.rdb.reader cimport Reader, Text, read_length, read_string, take
+from persistence.rdb.reader cimport (
+    Reader, Text, begin_string, fill_string, has_bytes, is_dry_run, pause_reading, read_length,
+    read_string, take,
+)
 from protocol.buffer cimport Buffer, buffer_append
+from shards.memory.moves cimport MOVE_BYTES_MIN, move_bytes
 from shards.types.datatype cimport Decoder, Encoder
 
 cdef const void *omitting_coder = NULL
@@ -86,11 +90,29 @@ cdef bint load_string(Decoder *decoder, Text *text) noexcept nogil:
     return expect(reader, MODULE_STRING) and read_string(reader, text)
 
 
-cdef void fill_table(void *table, const Text *text) noexcept nogil:
-    if text.data != NULL:
-        memcpy(table, text.data, text.n)
-    elif text.n:
-        omit(table, text.n)
+cdef bint load_table_string(Decoder *decoder, Text *text) noexcept nogil:
+    cdef Reader *reader = <Reader *>decoder.reader
+    cdef uint64_t packed
+    if not is_dry_run(reader):
+        return load_string(decoder, text)
+    if not (expect(reader, MODULE_STRING) and has_bytes(reader)):
+        return read_string(reader, text)
+    text.data, text.owned, text.n = NULL, NULL, begin_string(reader, &packed)
+    return fill_string(reader, packed, NULL, text.n)
+
+
+cdef void fill_table(Decoder *decoder, void *table, const Text *text) noexcept nogil:
+    cdef Reader *reader = <Reader *>decoder.reader
+    cdef size_t done = 0
+    if text.data == NULL:
+        if text.n and not is_dry_run(reader):
+            omit(table, text.n)
+        return
+    while text.owned != NULL and text.n - done > MOVE_BYTES_MIN:
+        move_bytes(<char *>table + done, <const char *>text.data + done, MOVE_BYTES_MIN)
+        done += MOVE_BYTES_MIN
+        pause_reading(reader)
+    memcpy(<char *>table + done, text.data + done, text.n - done)
 
 
 cdef bint load_failed(const Decoder *decoder) noexcept nogil:

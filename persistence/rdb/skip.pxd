@@ -8,6 +8,7 @@ from shards.types.kinds cimport EntryType
 
 # Go past a value of which nothing but its length is looked at. False: it is broken, or unknown.
 cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil
+cdef void skip_bytes(Reader *reader, uint64_t n) noexcept nogil
 cdef void skip_string(Reader *reader) noexcept nogil
 cdef void skip_strings(Reader *reader, uint64_t count, uint64_t each) noexcept nogil
 # Skip the tagged fields that a module has written, and their end mark.

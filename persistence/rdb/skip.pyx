@@ -8,9 +8,18 @@ from persistence.rdb.module_format cimport (
     MODULE_DOUBLE, MODULE_END, MODULE_FLOAT, MODULE_SIGNED, MODULE_STRING, MODULE_UNSIGNED,
     RDB_MODULE,
 )
-from persistence.rdb.reader cimport Reader, length_or_form, read_claim, read_length, take
+from persistence.rdb.reader cimport (
+    Reader, length_or_form, read_bytes, read_claim, read_length, take,
+)
 from shards.types.kinds cimport EntryType
 from shards.types.registry cimport VERSION_BITS, find_module_type
+
+
+cdef void skip_bytes(Reader *reader, uint64_t n) noexcept nogil:
+    if reader.feed == NULL:
+        take(reader, n)
+    else:
+        read_bytes(reader, NULL, n)
 
 
 cdef void skip_string(Reader *reader) noexcept nogil:
@@ -24,7 +33,7 @@ cdef void skip_string(Reader *reader) noexcept nogil:
             n = <uint64_t>1 << (n - STRING_INT8)
         else:
             reader.failed = True
-    take(reader, n)
+    skip_bytes(reader, n)
 
 
 cdef void skip_strings(Reader *reader, uint64_t count, uint64_t each) noexcept nogil:

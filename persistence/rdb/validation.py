@@ -30,10 +30,14 @@ def validate_preamble(
 ) -> tuple[list[bytes], int]:
     """Like `validate`, but also return the offset at which the RDB data ends."""
     keyspace = Keyspace(DATABASES_MAX)
-    loader = RdbLoader(keyspace, data, preamble=True, relaxed=True)
+    loader = RdbLoader(
+        keyspace, data, preamble=True, relaxed=True, chunked=True, drops_long=visit is None
+    )
     try:
         while not loader.done:
             loader.step(STEP_US)
+            while loader.is_in_value:
+                loader.step(0)
             for database in filter(keyspace.size, range(DATABASES_MAX)):
                 if visit is not None:
                     visit(keyspace, database)

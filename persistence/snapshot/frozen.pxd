@@ -13,8 +13,8 @@ Contract
    which was copied when it went.
 3. Lists and streams are written in their order, members and fields in any. The parts of a sorted
    set come from the last one on, so that whoever loads them finds the place for each at once.
-4. Of a stream `frozen_touch` is called for each listpack that changes, whosever that is. What a
-   stream has besides entries is the caller's to write, at once.
+4. What a stream has besides entries is written last, if `frozen_add_trailer` was called at once.
+   Otherwise it is the caller's to write.
 5. A string is never compressed: how long that makes it would have to be known first. It is an
    observer of the blob (shards/memory/blob), which it keeps when nobody else wants it any more.
 
@@ -25,6 +25,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from persistence.rdb.core_types cimport CoreType
 from persistence.rdb.encode cimport Compression
+from persistence.rdb.stream_trailer cimport Trailer
 from protocol.buffer cimport Buffer
 from shards.keyspace.entry cimport Entry
 from shards.keyspace.store cimport Store
@@ -55,6 +56,7 @@ cdef struct Frozen:
     uint32_t mask
     size_t copied_bytes         # of parts that are not written yet
     size_t length               # of a string
+    Trailer trailer
     Compression compress
     bint kept                   # by its owner: the structure is ours, nobody else has it
 
@@ -65,6 +67,7 @@ cdef bint has_parts(const Entry *entry) noexcept nogil
 cdef bint is_large(const Store *store, const Entry *entry, uint64_t bytes_min) noexcept nogil
 cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entry, bint idle,
                         Compression compress) noexcept nogil
+cdef void frozen_add_trailer(Frozen *frozen) noexcept nogil
 # Of a new one: its members, fields, nodes, bytes or module id, which the label ends with.
 cdef uint64_t frozen_length(const Frozen *frozen) noexcept nogil
 # How many bytes were copied because of that.

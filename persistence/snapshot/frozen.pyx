@@ -10,6 +10,9 @@ from persistence.rdb.hash_ttls cimport WRITTEN_BASE, has_base
 from persistence.rdb.module_format cimport MODULE_END
 from persistence.rdb.module_ids cimport value_id
 from persistence.rdb.rdb cimport RdbWriter, write_label
+from persistence.rdb.stream_trailer cimport (
+    trailer_free, trailer_freeze, trailer_leave, trailer_touch, trailer_write,
+)
 from persistence.rdb.values cimport rdb_type
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport out_of_memory, prefetch
@@ -19,8 +22,9 @@ from shards.memory.allocation cimport Pool
 from shards.memory.blob cimport BLOB_PART_BYTES, Blob, blob_references, blob_release, blob_retain
 from shards.types.datatype cimport DataType, Encoder
 from shards.types.idtree cimport Id
-from shards.types.kinds cimport ENCODING_LISTPACK, TYPE_STRING
+from shards.types.kinds cimport ENCODING_LISTPACK, TYPE_STREAM, TYPE_STRING
 from shards.types.registry cimport data_types
+from shards.types.stream cimport PENDING_TAG, PendingChange, Stream
 
 cdef enum:
     COPIED = 1                  # the tag of a part that is a PartCopy; parts are aligned
@@ -57,9 +61,8 @@ cdef bint is_large(const Store *store, const Entry *entry, uint64_t bytes_min) n
         return blob != NULL and blob.length >= bytes_min * STRING_FACTOR
     if entry_encoding(entry) == ENCODING_LISTPACK:      # most keys; saves asking their type
         return False
-    if hooks.core != NULL and (<const CoreType *>hooks.core).encode_trailer != NULL:
-        return False
-    return has_parts(entry) and (
+    # A stream without entries may still have many pending ones.
+    return (entry_type(entry) == TYPE_STREAM or has_parts(entry)) and (
         hooks.memory.footprint(entry_encoding(entry), entry_pointer(entry)) >= bytes_min)
 
 
@@ -133,8 +136,6 @@ cdef void note_parts(Frozen *frozen) noexcept nogil:
     frozen.parts = <void **>allocate((<size_t>frozen.count + 1) * sizeof(void *))
     frozen.core.list_nodes(frozen.structure, frozen.parts, frozen.ids)
     note_places(frozen)
-    if frozen.core.has_node_ids and frozen.count:
-        copy_part(frozen, &frozen.parts[frozen.count - 1])  # the next entry may move it
 
 
 cdef inline bint is_done(const Frozen *frozen, uint32_t bucket) noexcept nogil:
@@ -255,9 +256,26 @@ cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entr
     return frozen
 
 
+cdef void frozen_add_trailer(Frozen *frozen) noexcept nogil:
+    if frozen.type == TYPE_STREAM:
+        trailer_freeze(&frozen.trailer, <const Stream *>frozen.structure)
+
+
+cdef bint write_trailer(Frozen *frozen, Buffer *out, size_t limit) noexcept nogil:
+    cdef size_t before = frozen.trailer.copied_bytes
+    cdef bint is_written = trailer_write(&frozen.trailer, out, limit)
+    frozen.copied_bytes -= before - frozen.trailer.copied_bytes
+    return is_written
+
+
 cdef size_t frozen_touch(Frozen *frozen, const void *node) noexcept nogil:
     cdef void **place
     cdef uint32_t bucket
+    cdef size_t copied
+    if frozen.type == TYPE_STREAM and <size_t>node & PENDING_TAG:
+        copied = trailer_touch(&frozen.trailer, <const PendingChange *>(<size_t>node - PENDING_TAG))
+        frozen.copied_bytes += copied
+        return copied
     if is_sequence(frozen):
         return copy_numbered(frozen, <uint32_t>(<size_t>node - 1))
     if has_buckets(frozen):
@@ -273,8 +291,9 @@ cdef inline bint is_left(const void *part) noexcept nogil:
 
 
 cdef size_t frozen_leave(Frozen *frozen) noexcept nogil:
-    cdef size_t copied = 0
+    cdef size_t copied = trailer_leave(&frozen.trailer)
     cdef uint32_t i
+    frozen.copied_bytes += copied
     for i in range(frozen.at, frozen.count):
         if is_sequence(frozen):
             copied += copy_numbered(frozen, i)
@@ -359,7 +378,7 @@ cdef bint frozen_write(Frozen *frozen, Buffer *out, size_t bytes) noexcept nogil
             frozen.copied_bytes -= write_copy(out, part)
         else:
             write_part(frozen, out, frozen.at - 1, part, frozen.compress)
-    return True
+    return write_trailer(frozen, out, limit)
 
 
 cdef void drop_string(Store *store, Blob *blob) noexcept nogil:
@@ -393,6 +412,7 @@ cdef void frozen_free(Store *store, Frozen *frozen) noexcept nogil:
         for i in range(frozen.at, frozen.count):
             if <size_t>frozen.parts[i] & COPIED:
                 free(<void *>(<size_t>frozen.parts[i] & ~<size_t>COPIED))
+    trailer_free(&frozen.trailer)
     free(frozen.done)
     free(frozen.ids)
     free(frozen.parts)

@@ -44,5 +44,6 @@ class Snapshot:
 
         If `may_finish` is False, the end of the file is left to a later step.
         """
+    def check(self) -> None: ...
     def close(self) -> None:
         """Discard whatever has not been written. Idempotent."""

@@ -19,7 +19,7 @@ written. So is that of a database that is emptied.
 Contract
 1. What is written is exactly the keyspace at the cut: each key once, expired ones too, with the
    database numbers of the cut.
-2. A step ends soon after its time is up. A single stream takes as long as it takes.
+2. A step ends soon after its time is up. A value without parts takes as long as it takes.
 3. `write` is called within `step`; within a command only when more than `pending_bytes_max` wait
    for a step, so that their memory is bounded: whoever changes much then waits for it. What it
    raises, or what is wrong with the file, comes out of `step`, and ends the snapshot.
@@ -34,12 +34,14 @@ from libc.string cimport memset
 
 from persistence.rdb.encode cimport COMPRESS_LATER, COMPRESS_NOT, MarkedBuffer, append_marked
 from persistence.snapshot.frozen cimport (
-    Frozen, frozen_free, frozen_leave, frozen_new, frozen_touch, frozen_write, is_large,
+    Frozen, frozen_add_trailer, frozen_free, frozen_leave, frozen_new, frozen_touch, frozen_write,
+    is_large,
 )
 from persistence.rdb.rdb cimport (
     RdbWriter, write_aux, write_end, write_key, write_library, write_select, write_signature,
     write_sizes,
 )
+from persistence.rdb.stream_trailer cimport trailer_check
 from persistence.snapshot.snapshot_file cimport (
     AFTER_HEAD, AFTER_VALUE, AT_END, INSIDE_VALUE, Packing, SnapshotFile, pack,
 )
@@ -234,6 +236,7 @@ cdef void freeze(Walk *walk, Part *part, const Entry *entry) noexcept nogil:
     cdef Frozen *frozen = frozen_new(
         walk.store, part.logical, entry, walk.writer.idle, walk.writer.compress)
     cdef Frozen **place = place_of(walk, frozen.structure)
+    frozen_add_trailer(frozen)
     frozen.chained = place[0]
     place[0] = frozen
     if walk.last_frozen == NULL:
@@ -508,7 +511,8 @@ cdef bint walk_database(Walk *walk, int64_t deadline) noexcept nogil:
         walk.slot += 1
         walk.cursor = 0
         walk.resumed = False
-        if walk.frozen != NULL or at_least(walk.writer.text.out.used, CHUNK_BYTES):
+        if (walk.frozen != NULL or at_least(walk.writer.text.out.used, CHUNK_BYTES)
+                or clock_ns(CLOCK_MONOTONIC) >= deadline):
             return False
 
 
@@ -696,6 +700,17 @@ cdef class Snapshot:
             self.finish()
         return True
 
+    def check(self):
+        """Raise AssertionError if an invariant of the frozen values is broken. O(their size)"""
+        cdef const Frozen *frozen = self.walk.frozen
+        cdef uint64_t copies = 0
+        while frozen != NULL:
+            trailer_check(&frozen.trailer)
+            copies += frozen.copied_bytes
+            frozen = frozen.next
+        if copies != self.walk.copies:
+            raise AssertionError("the copied bytes are counted wrongly")
+
     def close(self):
         """Give up what has not been written. More than once does no harm."""
         self.release()
@@ -728,6 +743,14 @@ cdef class Snapshot:
         if self.file is not None:
             self.file.wait_below(self.walk.pending_max)
 
+    cdef bint is_backed_up(self) noexcept:
+        """Whether writing a frozen value early would only queue it for a slow replica.
+
+        Beyond the limit it is written all the same, which fails the sync unless the replica reads.
+        """
+        return (self.walk.interleaved and self.file.writing.waiting > self.walk.pending_max // 4
+                and pending_of(&self.walk) <= self.file.writing.backlog_max)
+
     cdef void hand_over_now(self) noexcept:
         """Within a command: what goes wrong is told by the next step."""
         cdef Walk *walk = &self.walk
@@ -738,6 +761,7 @@ cdef class Snapshot:
         try:
             self.hand_over(False)
             while (pending_of(walk) > walk.pending_max // 2 and walk.frozen != NULL
+                    and not self.is_backed_up()
                     and (pieces < PIECES_AT_ONCE or pending_of(walk) > HELD_BYTES_MAX)):
                 # All of a large value would take a second. The next change goes on with it.
                 pieces += 1

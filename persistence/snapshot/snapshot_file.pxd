@@ -13,7 +13,8 @@ Contract
    never waits for its mutex, and it allocates and frees hardly any memory: that takes malloc's.
 5. For a full sync the pieces go to a socket instead, each after a `PieceHeader`. The first one is
    the head of the RDB. There is no end marker or checksum, and `wait_below` never waits: it fails
-   the snapshot if more than `backlog_max` bytes are waiting.
+   the snapshot if more than `backlog_max` bytes are waiting. The largest piece does not count, so
+   that a value without parts can be of any size.
 """
 
 from libc.stdint cimport int64_t, uint64_t
@@ -53,6 +54,7 @@ cdef struct Writing:            # shared with the thread; its mutex guards what 
     WorkThread *thread
     int fd
     uint64_t backlog_max        # 0: `fd` is a file
+    uint64_t largest            # of the pieces so far
     bint flushes                # the disk gets it bit by bit, not all in the end
     Packing packing             # the thread's
     uint64_t begun              # the thread's: the disk was told to write the file up to there,

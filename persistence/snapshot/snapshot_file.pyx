@@ -243,12 +243,14 @@ cdef class SnapshotFile:
         piece.text = given
         piece.ending = ending
         writing.waiting += given.out.used
+        writing.largest = max(writing.largest, <uint64_t>given.out.used)
         work_thread_add(writing.thread, &piece.work)
         work_thread_unlock(writing.thread)
 
     cdef void wait_below(self, uint64_t bytes) noexcept:
         if self.writing.backlog_max:
-            if self.writing.waiting > self.writing.backlog_max and self.writing.problem == 0:
+            if self.writing.problem == 0 and (
+                    self.writing.waiting > self.writing.backlog_max + self.writing.largest):
                 self.writing.problem = ENOBUFS
                 shutdown(self.writing.fd, SHUT_RDWR)
             return

@@ -7,6 +7,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memset
 
+from persistence.rdb.chunked cimport CHECK, SKIP, is_long_value
 from persistence.rdb.decode cimport decoded_free
 from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.dialect cimport value_type
@@ -21,7 +22,7 @@ from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, take_piece
 
 VALUE_BYTES_MAX = 32 << 30
-"""A value is buffered until it is complete. It must also fit in this machine's memory."""
+"""The limit on the size of one value. It must also fit in this machine's memory."""
 PIECE_BYTES_MAX = 2 << 20
 cdef bytes UNCHECKED_END = bytes([OPCODE_EOF]) + bytes(<int>CHECKSUM_BYTES)
 
@@ -31,6 +32,7 @@ cdef class Output:
     cdef Buffer records
     cdef size_t taken
     cdef uint32_t database
+    cdef bint is_open       # its file has a signature, but no end yet
 
     def __dealloc__(self):
         buffer_free(&self.records)
@@ -38,7 +40,7 @@ cdef class Output:
 
 @cython.final
 cdef class RdbSplitter(RdbLoader):
-    """`ranges` are (first slot, last slot, shard). Without any, values are decoded and dropped."""
+    """`ranges` are (first slot, last slot, shard). Without any, values are only validated."""
 
     cdef Buffer input
     cdef uint64_t consumed
@@ -48,6 +50,7 @@ cdef class RdbSplitter(RdbLoader):
     cdef const uint8_t *no_evict        # that opcode of the current key, or NULL
     cdef bytes signature
     cdef list outputs
+    cdef Output long_output             # where `long_value` goes; or None
     cdef uint16_t owners[16384]
 
     def __init__(self, int databases, ranges=(), *, bint checked=True, bint relaxed=False):
@@ -74,7 +77,8 @@ cdef class RdbSplitter(RdbLoader):
         """Parse more input; b"" is its end. Raises RdbError. Amortized O(bytes)
 
         The keys that are now complete form one small RDB file per shard. Call `take_pieces` until
-        all of them are taken.
+        all of them are taken. A file may end inside a long value. That shard's next file then
+        continues it, as a `partial` RdbLoader expects.
         """
         cdef Output output
         buffer_append(&self.input, <const char *>data, len(data))
@@ -86,9 +90,9 @@ cdef class RdbSplitter(RdbLoader):
         if not data and not self.done:
             raise self.short_read()
         for output in self.outputs:
-            if output.records.used:
+            if output.is_open and output is not self.long_output:
                 buffer_append(&output.records, <const char *>UNCHECKED_END, len(UNCHECKED_END))
-                output.database = 0
+                output.database, output.is_open = 0, False
 
     def take_pieces(self):
         """(shard, the next piece of its file, whether that is the last) for each file left."""
@@ -125,7 +129,7 @@ cdef class RdbSplitter(RdbLoader):
                 self.read_signature()
                 self.signature = self.start[:SIGNATURE_BYTES]
                 self.record = self.reader.p
-            while not self.done and self.reader.p < self.reader.end:
+            while self._pass_long_value() and not self.done and self.reader.p < self.reader.end:
                 opcode = self.reader.p[0]
                 if (opcode == OPCODE_EOF and not is_last
                         and self.reader.end - self.reader.p <= CHECKSUM_BYTES):
@@ -145,6 +149,21 @@ cdef class RdbSplitter(RdbLoader):
         self.retry_bytes = self.input.used + self.input.used // 4
         return 0
 
+    cdef bint _pass_long_value(self) except -1:
+        """Validate or forward what has arrived of a long value. False: more is to come."""
+        while self.long_value is not None:
+            if not self.read_chunk():
+                return False
+            self._check_size(max(self.long_value.consumed, self.long_value.task.reader.claimed))
+            if self.long_output is not None:
+                self._copy(self.long_output)
+            self.record = self.reader.p
+            if self.long_value.done:
+                self.end_long_value()
+                self.long_output = None
+                self.loaded += 1
+        return True
+
     cdef int drop_no_evict(self) except -1:
         self.no_evict = self.reader.p - 1
         return RdbLoader.drop_no_evict(self)
@@ -160,6 +179,11 @@ cdef class RdbSplitter(RdbLoader):
         key.length = name.n
         value = self.reader.p
         try:
+            if is_long_value(&self.reader, value_type(self.version, type), False):
+                if self.outputs:
+                    self.long_output = self._begin_record(&key)
+                    self._copy(self.long_output)
+                return self.begin_long_value(type, &key, SKIP if self.outputs else CHECK)
             if not self.skip(type):
                 self.refuse(type, &key)
             self._check_size(self.reader.claimed)
@@ -188,7 +212,8 @@ cdef class RdbSplitter(RdbLoader):
         """The output of the key's shard. The rest of the key is to be copied from `record` on."""
         cdef Output output = self.outputs[self.owners[key_slot(key.data, key.length)]]
         cdef uint8_t opcode = OPCODE_SELECTDB
-        if output.records.used == 0:
+        if not output.is_open:
+            output.is_open = True
             buffer_append(&output.records, <const char *>self.signature, SIGNATURE_BYTES)
         if output.database != self.database:
             output.database = self.database

@@ -257,6 +257,7 @@ class LogLoading:
             self._runner.keyspace,
             data,
             preamble=True,
+            chunked=True,
             checked=bool(self._values["rdbchecksum"]),
             relaxed=self._values["rdb-version-check"] == "relaxed",
         )

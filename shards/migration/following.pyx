@@ -85,10 +85,6 @@ cdef void on_before_node(void *owner, const void *structure, const void *node) n
     cdef Frozen *frozen = (<Hook *>owner).frozen
     if frozen == NULL:
         return
-    if frozen.ids != NULL:
-        if node == structure:
-            frozen_touch(frozen, node)      # such nodes announce only themselves; it may be one
-        return
     if frozen.structure != structure:
         return
     if node == structure:

@@ -92,7 +92,7 @@ class ShardReplica:
 
         The sync arrives as a series of small RDB files. `is_last` marks a file's last chunk, which
         causes the file to be loaded. Loading can pause inside a large value. To resume it, call
-        `stage(b"", is_last=True)`.
+        `stage(b"", is_last=True)`. A file may also end inside one, which the next file continues.
 
         Raises CommandError if the data is invalid, or with LOADING if the sync was aborted.
         """
@@ -104,14 +104,22 @@ class ShardReplica:
         data, self._pieces = self._pieces, bytearray()
         with self._staging, self._staged:
             loader = self._loader or RdbLoader(
-                self._keyspace, data, preamble=True, checked=False, relaxed=True
+                self._keyspace,
+                data,
+                preamble=True,
+                checked=False,
+                relaxed=True,
+                chunked=True,
+                partial=True,
             )
             self._loader = None
+            if loader.needs_input:
+                loader.extend(data)
             try:
                 while not loader.step(LOAD_STEP_US):
                     if loader.is_in_value:
                         self._loader = loader
-                        return True
+                        return not loader.needs_input
             except RdbError as error:
                 raise CommandError(b"ERR " + " ".join(str(error).split()).encode()) from None
         self.loaded += loader.loaded
@@ -153,6 +161,9 @@ class ShardReplica:
         self.local_expiry.clear()
 
     def _abort(self) -> None:
+        if self._staging is not None and self._loader is not None:
+            with self._staging, self._staged:
+                self._loader.close()
         self._pieces, self._large_part, self._loader = bytearray(), Assembly(), None
         if self._staging is not None:
             self._staging.discard()

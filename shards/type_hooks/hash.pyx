@@ -17,7 +17,7 @@ from persistence.rdb.hash_ttls cimport (
 )
 from persistence.rdb.packs cimport ZIP_END, ZIP_LONG, read_pack, zipmap_string
 from persistence.rdb.reader cimport (
-    Reader, Text, read_claim, read_length, read_string, take, text_free,
+    Reader, Text, has_input, read_claim, read_length, read_string, stores_member, take, text_free,
 )
 from persistence.rdb.skip cimport skip_string, skip_strings
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -95,9 +95,9 @@ cdef bint add_pair(Hash *hash, const Text *field, const Text *value) noexcept no
 
 cdef void add_pairs(Hash *hash, Reader *reader, uint64_t *left) noexcept nogil:
     cdef Text field, value
-    while left[0] and reader.p < reader.end and read_string(reader, &field):
+    while left[0] and has_input(reader, 1) and read_string(reader, &field):
         if read_string(reader, &value):
-            if not add_pair(hash, &field, &value):
+            if stores_member(reader, &field) and not add_pair(hash, &field, &value):
                 reader.failed = True
             text_free(&value)
         text_free(&field)
@@ -143,6 +143,7 @@ cdef bint decode_hash_zipmap(Store *store, uint32_t database, Reader *reader,
     inner.end = text.data + text.n
     inner.failed = False
     inner.exact = False
+    inner.feed = NULL
     begin_hash(store, database, &hash)
     hash_make(&hash)
     head = take(&inner, 1)

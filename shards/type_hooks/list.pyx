@@ -12,7 +12,8 @@ from persistence.rdb.encode cimport (
 )
 from persistence.rdb.packs cimport Zip, read_pack, zip_next, zip_open
 from persistence.rdb.reader cimport (
-    Reader, Text, read_claim, read_length, read_string, text_free, text_of_integer,
+    Reader, Text, has_input, is_dry_run, read_claim, read_length, read_string, text_free,
+    text_of_integer,
 )
 from persistence.rdb.skip cimport skip_string
 from protocol.buffer cimport Buffer
@@ -104,6 +105,11 @@ cdef void encode_node(Encoder *encoder, const void *node, const Id *id) noexcept
 
 # Decoding
 
+cdef inline bint stores_more(const Quicklist *list, const Reader *reader) noexcept nogil:
+    """A dry run keeps one node, which shows that the list is not empty."""
+    return list.count == 0 or not is_dry_run(reader)
+
+
 cdef bint add_node(Pool *pool, Quicklist *list, Reader *reader, uint64_t container,
                    bint ziplist) noexcept nogil:
     cdef Text text
@@ -113,7 +119,7 @@ cdef bint add_node(Pool *pool, Quicklist *list, Reader *reader, uint64_t contain
     if container == NODE_PLAIN:
         if not read_string(reader, &text):
             return False
-        if text.n:
+        if text.n and stores_more(list, reader):
             plain = pool_alloc(pool, text.n)
             memcpy(plain, text.data, text.n)
             quicklist_append_plain(pool, list, plain, text.n)
@@ -122,7 +128,7 @@ cdef bint add_node(Pool *pool, Quicklist *list, Reader *reader, uint64_t contain
     pack = read_pack(pool, reader, ziplist, &count)
     if pack == NULL:
         return False
-    if count:
+    if count and stores_more(list, reader):
         quicklist_append_pack(pool, list, pack)
     else:
         listpack_free(pool, pack)       # Redis passes over empty nodes, too
@@ -133,11 +139,12 @@ cdef void add_nodes(Pool *pool, Quicklist *list, const ListRules *rules, uint8_t
                     Reader *reader, uint64_t *left) noexcept nogil:
     cdef Text text
     cdef uint64_t container = NODE_PACKED
-    while left[0] and not reader.failed and reader.p < reader.end:
+    while left[0] and not reader.failed and has_input(reader, 1):
         left[0] -= 1
         if type == RDB_LIST:
             if read_string(reader, &text):
-                quicklist_push(pool, list, rules, <const char *>text.data, text.n, True)
+                if stores_more(list, reader):
+                    quicklist_push(pool, list, rules, <const char *>text.data, text.n, True)
                 text_free(&text)
             continue
         if type == RDB_LIST_QUICKLIST_2:

@@ -10,7 +10,9 @@ from persistence.rdb.encode cimport (
     encode_string,
 )
 from persistence.rdb.packs cimport read_pack
-from persistence.rdb.reader cimport Reader, Text, read_claim, read_length, read_string, text_free
+from persistence.rdb.reader cimport (
+    Reader, Text, has_input, read_claim, read_length, read_string, stores_member, text_free,
+)
 from persistence.rdb.skip cimport skip_strings
 from protocol.buffer cimport Buffer
 from protocol.numbers cimport format_int64
@@ -91,8 +93,8 @@ cdef void keep_set(Decoded *decoded, const Set *set) noexcept nogil:
 
 cdef void add_members(Set *set, Reader *reader, uint64_t *left) noexcept nogil:
     cdef Text text
-    while left[0] and reader.p < reader.end and read_string(reader, &text):
-        if not set_add(set, <const char *>text.data, text.n):
+    while left[0] and has_input(reader, 1) and read_string(reader, &text):
+        if stores_member(reader, &text) and not set_add(set, <const char *>text.data, text.n):
             reader.failed = True
         text_free(&text)
         left[0] -= 1

@@ -1,7 +1,7 @@
 """The stream type: RDB formats, parts, undo records and checks."""
 
 from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from persistence.files.crc64 cimport crc64
 from persistence.migration.piece_log cimport NUMBER_BYTES_MAX, PieceLog
@@ -13,8 +13,9 @@ from persistence.rdb.encode cimport (
     COMPRESS_NOT, RDB_STREAM_LISTPACKS, RDB_STREAM_LISTPACKS_2, RDB_STREAM_LISTPACKS_3, RDB_VERSION,
     Compression, encode_length, encode_pack, encode_string,
 )
-from persistence.rdb.reader cimport Reader, read_claim, read_length, swapped64, take
-from persistence.rdb.skip cimport skip_string, skip_strings
+from persistence.rdb.reader cimport Reader, read_claim, read_length, take
+from persistence.rdb.skip cimport skip_bytes, skip_string, skip_strings
+from persistence.rdb.stream_trailer cimport encode_stream_trailer, raw_id
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_data, record_name
@@ -25,8 +26,8 @@ from shards.memory.allocation cimport Pool
 from shards.types.datatype cimport DataType, Decoder, Encoder
 from shards.types.edits cimport EDIT_CONSUMER, EDIT_GROUP, EDIT_NODE, EDIT_PENDING, Edit
 from shards.types.idtree cimport (
-    Id, IdCursor, IdEntry, IdTree, id_compare, idcursor_entry, idcursor_next, idtree_count,
-    idtree_find, idtree_seek_first,
+    Id, IdCursor, IdEntry, id_compare, idcursor_entry, idcursor_next, idtree_count, idtree_find,
+    idtree_seek_first,
 )
 from shards.types.kinds cimport ENCODING_STREAM, TYPE_STREAM, EntryEncoding
 from shards.types.listpack cimport Listpack, listpack_skip, listpack_text
@@ -55,37 +56,6 @@ cdef uint8_t rdb_type_for_70(uint8_t type) noexcept nogil:
     return RDB_STREAM_LISTPACKS_2       # which lacks the time when a consumer was last active
 
 
-cdef inline void encode_id(Buffer *out, Id id) noexcept nogil:
-    encode_length(out, id.ms)
-    encode_length(out, id.sequence)
-
-
-cdef inline void raw_id(Id id, char *out) noexcept nogil:
-    id.ms = swapped64(id.ms)
-    id.sequence = swapped64(id.sequence)
-    memcpy(out, &id, 16)
-
-
-cdef void encode_pending(Buffer *out, const IdTree *tree, bint whole) noexcept nogil:
-    """The ids that are pending; of a group also when, and how often they were delivered."""
-    cdef IdCursor cursor
-    cdef IdEntry *entry
-    cdef Pending *pending
-    cdef char raw[16]
-    cdef bint more
-    encode_length(out, idtree_count(tree))
-    more = idtree_seek_first(tree, &cursor)
-    while more:
-        entry = idcursor_entry(&cursor)
-        raw_id(entry.id, raw)
-        buffer_append(out, raw, 16)
-        if whole:
-            pending = <Pending *>entry.value
-            buffer_append(out, &pending.delivered_ms, 8)
-            encode_length(out, pending.deliveries)
-        more = idcursor_next(&cursor)
-
-
 cdef void encode_stream_node(Buffer *out, Id id, const Listpack *pack,
                              Compression compress) noexcept nogil:
     cdef char raw[16]
@@ -104,39 +74,7 @@ cdef void encode_stream(Buffer *out, const Stream *stream, Compression compress,
             out, idcursor_entry(&cursor).id, <const Listpack *>idcursor_entry(&cursor).value,
             compress)
         more = idcursor_next(&cursor)
-    encode_stream_rest(out, stream, compress, active)
-
-
-cdef void encode_stream_rest(Buffer *out, const Stream *stream, Compression compress,
-                             bint active) noexcept nogil:
-    cdef const Group *group
-    cdef const Consumer *consumer
-    cdef NamePlace group_place = NamePlace(0, 0)
-    cdef NamePlace place
-    encode_length(out, stream.length)
-    encode_id(out, stream.last_id)
-    encode_id(out, stream.first_id)
-    encode_id(out, stream.max_deleted_id)
-    encode_length(out, stream.entries_added)
-
-    encode_length(out, stream.groups.count)
-    group = <const Group *>names_next(&stream.groups, &group_place)
-    while group != NULL:
-        encode_string(out, group.named.name, group.named.length, compress)
-        encode_id(out, group.last_id)
-        encode_length(out, <uint64_t>group.entries_read)
-        encode_pending(out, &group.pending, True)
-        encode_length(out, group.consumers.count)
-        place = NamePlace(0, 0)
-        consumer = <const Consumer *>names_next(&group.consumers, &place)
-        while consumer != NULL:
-            encode_string(out, consumer.named.name, consumer.named.length, compress)
-            buffer_append(out, &consumer.seen_ms, 8)
-            if active:
-                buffer_append(out, &consumer.active_ms, 8)
-            encode_pending(out, &consumer.pending, False)
-            consumer = <const Consumer *>names_next(&group.consumers, &place)
-        group = <const Group *>names_next(&stream.groups, &group_place)
+    encode_stream_trailer(out, stream, compress, active)
 
 
 cdef void encode(Encoder *encoder, const void *value) noexcept nogil:
@@ -168,7 +106,7 @@ cdef void encode_node(Encoder *encoder, const void *node, const Id *id) noexcept
 
 
 cdef void encode_trailer(Encoder *encoder, const void *value) noexcept nogil:
-    encode_stream_rest(encoder.out, <const Stream *>value, <Compression>encoder.compress, True)
+    encode_stream_trailer(encoder.out, <const Stream *>value, <Compression>encoder.compress, True)
 
 
 # Decoding
@@ -192,7 +130,7 @@ cdef void skip_ids(Reader *reader) noexcept nogil:
     cdef uint64_t count = read_claim(reader)
     if count > UINT64_MAX // sizeof(Id):
         reader.failed = True
-    take(reader, count * sizeof(Id))
+    skip_bytes(reader, count * sizeof(Id))
 
 
 cdef void skip_producers(Reader *reader) noexcept nogil:

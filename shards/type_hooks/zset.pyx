@@ -14,8 +14,8 @@ from persistence.rdb.encode cimport (
 )
 from persistence.rdb.packs cimport read_pack
 from persistence.rdb.reader cimport (
-    SCORE_TEXT_MAX, Reader, Text, read_claim, read_double_text, read_length, read_string, take,
-    text_free,
+    SCORE_TEXT_MAX, Reader, Text, has_input, read_claim, read_double_text, read_length, read_string,
+    stores_member, take, text_free,
 )
 from persistence.rdb.skip cimport skip_string
 from protocol.buffer cimport Buffer, buffer_append
@@ -122,7 +122,7 @@ cdef void add_scored(SortedSet *set, bint binary, Reader *reader, uint64_t *left
     cdef const uint8_t *p
     cdef double score = 0, result
     cdef uint64_t bits
-    while left[0] and reader.p < reader.end and read_string(reader, &member):
+    while left[0] and has_input(reader, 1) and read_string(reader, &member):
         if binary:
             p = take(reader, 8)
             if p != NULL:
@@ -132,7 +132,7 @@ cdef void add_scored(SortedSet *set, bint binary, Reader *reader, uint64_t *left
             score = read_double_text(reader)
         if score != score:
             reader.failed = True
-        if not reader.failed and sorted_add(
+        if not reader.failed and stores_member(reader, &member) and sorted_add(
                 set, 0, score, <const char *>member.data, member.n,
                 &result) != ADD_INSERTED:
             reader.failed = True

@@ -24,11 +24,13 @@ Contract
    names.
 7. Whoever assigns to a field of a Group, Consumer or Pending first calls `before_group`,
    `before_consumer` or `before_pending` (shards/types/edits). stream_assign includes the last.
+8. `before_node` is called with the stream and a node's listpack before that changes, and with the
+   address of a PendingChange plus PENDING_TAG before a pending entry comes, changes or goes.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from shards.memory.allocation cimport Pool
+from shards.memory.allocation cimport Pool, before_node
 from shards.types.edits cimport EDIT_CONSUMER, EDIT_GROUP, EDIT_PENDING, announce
 from shards.types.idtree cimport Id, IdCursor, IdTree
 from shards.types.kinds cimport TypeHooks
@@ -42,6 +44,11 @@ cdef enum EntryFlag:
 
 cdef enum:
     READ_UNKNOWN = -1           # entries_read: not known
+    PENDING_TAG = 1
+
+cdef struct PendingChange:
+    const IdTree *tree          # a group's or a consumer's
+    Id id
 
 cdef struct Named:              # what an item of Names begins with
     size_t length
@@ -188,9 +195,17 @@ cdef inline void before_consumer(const Pool *pool, const Stream *stream, const G
     announce(pool, stream, EDIT_CONSUMER, consumer.named.name, group, 0, consumer.named.length)
 
 
+cdef inline void before_pending_in(const Pool *pool, const Stream *stream, const IdTree *tree,
+                                   Id id) noexcept nogil:
+    cdef PendingChange change
+    change.tree, change.id = tree, id
+    before_node(pool, stream, <const char *>&change + <int>PENDING_TAG)
+
+
 cdef inline void before_pending(const Pool *pool, const Stream *stream, const Group *group,
                                 Id id) noexcept nogil:
     announce(pool, stream, EDIT_PENDING, &id, group, 0, 1)
+    before_pending_in(pool, stream, &group.pending, id)
 
 
 cdef inline Named **block_names(const NameBlock *block) noexcept nogil:

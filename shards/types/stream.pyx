@@ -94,7 +94,6 @@ cdef inline int64_t integer_at(const uint8_t *p) noexcept nogil:
 
 
 cdef Listpack *set_integer(Pool *pool, Listpack *pack, uint8_t **p, int64_t number) noexcept nogil:
-    before_node(pool, pack, pack)
     if likely(p[0][0] <= SMALL_INTEGER_MAX and 0 <= number <= SMALL_INTEGER_MAX):
         p[0][0] = <uint8_t>number
         return pack
@@ -103,6 +102,9 @@ cdef Listpack *set_integer(Pool *pool, Listpack *pack, uint8_t **p, int64_t numb
 
 cdef inline void before_entries(const Pool *pool, const Stream *stream, Id node) noexcept nogil:
     announce(pool, stream, EDIT_NODE, &node, NULL, 0, 1)
+    cdef const IdEntry *found = idtree_find(&stream.nodes, node) if pool.node_hook != NULL else NULL
+    if found != NULL:
+        before_node(pool, stream, found.value)
 
 
 # The stream as a whole
@@ -304,6 +306,7 @@ cdef void stream_append(Pool *pool, Stream *stream, const EncodingLimits *limits
         # The integers may take more than what Redis counts, of a listpack that is nearly 1 GiB.
         if (node_is_full(pack, limits, given)
                 or pack.bytes + given + 12 * pairs + ELEMENT_BYTES_SPARE > LISTPACK_BYTES_MAX):
+            before_node(pool, stream, pack)
             node.value = listpack_shrink(pool, pack)
             bytes = NODE_BYTES_START
             pack = NULL
@@ -482,7 +485,7 @@ cdef void find_first(Stream *stream) noexcept nogil:
 cdef void remove_node(Pool *pool, Stream *stream, Id id) noexcept nogil:
     cdef void *value
     if idtree_remove(pool, &stream.nodes, id, &value):
-        before_node(pool, value, value)
+        before_node(pool, stream, value)
         listpack_free(pool, <Listpack *>value)
 
 
@@ -803,6 +806,7 @@ cdef void before_consumer_removal(const Pool *pool, const Stream *stream, const 
     cdef bint more = pool.node_hook != NULL and idtree_seek_first(&consumer.pending, &cursor)
     while more:
         before_pending(pool, stream, group, idcursor_entry(&cursor).id)
+        before_pending_in(pool, stream, &consumer.pending, idcursor_entry(&cursor).id)
         more = idcursor_next(&cursor)
     before_consumer(pool, stream, group, consumer)
 
@@ -874,7 +878,9 @@ cdef Pending *stream_assign(Pool *pool, Stream *stream, Group *group, Id id,
     elif pending.consumer == consumer:
         return pending
     else:
+        before_pending_in(pool, stream, &pending.consumer.pending, id)
         idtree_remove(pool, &pending.consumer.pending, id, &value)
+    before_pending_in(pool, stream, &consumer.pending, id)
     idtree_insert(pool, &consumer.pending, id, pending)
     pending.consumer = consumer
     stream.bytes += pool.bytes - before
@@ -888,6 +894,7 @@ cdef bint stream_acknowledge(Pool *pool, Stream *stream, Group *group, Id id) no
     before_pending(pool, stream, group, id)
     if not idtree_remove(pool, &group.pending, id, &value):
         return False
+    before_pending_in(pool, stream, &(<Pending *>value).consumer.pending, id)
     idtree_remove(pool, &(<Pending *>value).consumer.pending, id, &same)
     pool_free(pool, value)
     stream.pending -= 1

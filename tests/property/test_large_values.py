@@ -68,7 +68,9 @@ def test_a_large_value_in_an_rdb_file_reaches_its_shard(value: bytes) -> None:
         rdb.feed(file[at : at + 100_000])
         while pieces := rdb.take_pieces():
             for index, piece, is_last in pieces:
-                replicas[index].stage(piece, is_last=is_last)
+                is_paused = replicas[index].stage(piece, is_last=is_last)
+                while is_paused:
+                    is_paused = replicas[index].stage(b"", is_last=True)
     for replica in replicas:
         replica.answer({"step": "commit", "libraries": []})
     assert contents(*(shard.context for shard in shards)) == contents(primary.shard.context)

@@ -6,7 +6,7 @@ from libc.string cimport memcpy
 
 from persistence.migration.streaming cimport register_table_streaming
 from persistence.rdb.module_io cimport (
-    fill_table, load_double, load_failed, load_string, load_unsigned, save_bytes, save_double,
+    fill_table, load_double, load_failed, load_table_string, load_unsigned, save_bytes, save_double,
     save_string, save_string_header, save_unsigned,
 )
 from persistence.rdb.reader cimport Text, text_free
@@ -121,14 +121,14 @@ cdef bint load_layer(Decoder *decoder, Chain *chain) noexcept:
     layer.bits_per_item = load_double(decoder)
     layer.bits = load_unsigned(decoder)
     layer.log_bits = min(load_unsigned(decoder), 0xFFU)
-    if not load_string(decoder, &bitmap):
+    if not load_table_string(decoder, &bitmap):
         return False
     layer.items = load_unsigned(decoder)
     cdef bint is_loaded = (
         not load_failed(decoder) and layer_is_valid(&layer) and bitmap.n == layer.bits // 8
         and chain_append(decoder.pool, chain, &layer))
     if is_loaded:
-        fill_table(chain.layers[chain.count - 1].bitmap, &bitmap)
+        fill_table(decoder, chain.layers[chain.count - 1].bitmap, &bitmap)
     text_free(&bitmap)
     return is_loaded
 

@@ -12,7 +12,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from persistence.rdb.module_io cimport fill_table, load_string, save_bytes, save_string_header
+from persistence.rdb.module_io cimport fill_table, load_table_string, save_bytes, save_string_header
 from persistence.rdb.reader cimport Text, text_free
 from protocol.native cimport DEBUG, out_of_memory
 from shards.memory.allocation cimport (
@@ -202,11 +202,11 @@ cdef inline void save_table_part(Encoder *encoder, const Table *table,
 cdef inline bint load_table(Decoder *decoder, Sketch *sketch, uint64_t size) noexcept nogil:
     """Append the next string as a table. False unless it has this size."""
     cdef Text text
-    if not load_string(decoder, &text):
+    if not load_table_string(decoder, &text):
         return False
     cdef bint is_loaded = text.n == size and append_table(decoder.pool, sketch, size)
     if is_loaded:
-        fill_table(sketch.tables[sketch.count - 1].data, &text)
+        fill_table(decoder, sketch.tables[sketch.count - 1].data, &text)
     text_free(&text)
     return is_loaded
 

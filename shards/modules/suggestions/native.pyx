@@ -9,7 +9,7 @@ from persistence.rdb.module_io cimport (
     load_double, load_failed, load_string, load_unsigned, save_bytes, save_double,
     save_string_header, save_unsigned,
 )
-from persistence.rdb.reader cimport Reader, Text, read_length, text_free
+from persistence.rdb.reader cimport Reader, Text, is_dry_run, read_length, text_free
 from protocol.buffer cimport Buffer, buffer_free
 from protocol.numbers cimport parse_double
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
@@ -145,7 +145,7 @@ cdef void load_node(Decoder *decoder, Dictionary *dictionary) noexcept:
     cdef Bytes text = until_nul(saved.data, saved.n)
     cdef float score = load_double(decoder)
     if load_string(decoder, &payload):
-        if is_storable(text):
+        if is_storable(text) and not is_dry_run(<Reader *>decoder.reader):
             dictionary_put(decoder.pool, dictionary, dictionary_find(dictionary, text), text, score,
                            Bytes(<const char *>payload.data, payload.n - 1 if payload.n else 0))
         text_free(&payload)

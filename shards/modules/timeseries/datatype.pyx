@@ -11,7 +11,7 @@ from persistence.migration.streaming cimport Receiver, register_streaming
 from persistence.rdb.module_io cimport (
     load_double, load_failed, load_string, load_unsigned, save_double, save_string, save_unsigned,
 )
-from persistence.rdb.reader cimport Reader, Text, read_length, text_free
+from persistence.rdb.reader cimport Reader, Text, is_dry_run, read_length, text_free
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport load32
 from shards.memory.allocation cimport Pool
@@ -23,8 +23,8 @@ from shards.modules.timeseries.chunk cimport NO_WINDOW, PLAIN_BITS, Chunk, Sampl
 from shards.modules.timeseries.series cimport (
     LABELS, LINKS, NAME, NO_BUCKET, POLICY_BLOCK, POLICY_SUM, Bytes, Links, Options, Rule, Series,
     chunk_at, field_bytes, last_sample, links_of, load_chunk, read_chunk, retained_from, rule_count,
-    rules_in, series_check, series_copy, series_free, series_new, series_publish, series_revert,
-    set_field,
+    rules_in, series_check, series_copy, series_delete, series_free, series_new, series_publish,
+    series_revert, set_field,
 )
 from shards.types cimport naming
 from shards.types.datatype cimport DataType, Decoder, Encoder
@@ -332,6 +332,8 @@ cdef void *decode(Decoder *decoder) except? NULL:
     try:
         for _ in range(chunks):
             load_one_chunk(decoder, series)
+            if is_dry_run(<Reader *>decoder.reader) and series.count > 1:
+                series_delete(decoder.pool, series, 0, chunk_at(series, 0).last.time)
     except BaseException:
         series_free(decoder.pool, series)
         raise

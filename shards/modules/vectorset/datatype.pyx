@@ -15,8 +15,7 @@ from persistence.rdb.module_io cimport (
     load_failed, load_string, load_unsigned, save_bytes, save_string, save_string_header,
     save_unsigned,
 )
-from persistence.rdb.reader cimport Reader, Text, read_length, take, text_free
-from persistence.rdb.stepwise cimport Steps, register_steps
+from persistence.rdb.reader cimport Reader, Text, pause_reading, read_length, take, text_free
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from shards.memory.allocation cimport Pool
 from shards.modules.vectorset.elements cimport (
@@ -353,26 +352,9 @@ cdef VectorSet *finish(Pool *pool, Loading *loading) noexcept:
 cdef void *decode(Decoder *decoder) except? NULL:
     cdef Loading loading
     memset(&loading, 0, sizeof(loading))
-    while advance(decoder, &loading):
-        pass
+    while advance(decoder, &loading) and not load_failed(decoder):
+        pause_reading(<Reader *>decoder.reader)
     return finish(decoder.pool, &loading)
-
-
-@cython.final
-@cython.internal
-cdef class DecodingSteps(Steps):
-    cdef Loading loading
-
-    def __dealloc__(self):
-        finish(&self.pool, &self.loading)
-        if self.value != NULL:
-            set_free(&self.pool, <VectorSet *>self.value)
-
-    cdef bint step(self) except -1:
-        if advance(&self.decoder, &self.loading):
-            return True
-        self.value = finish(&self.pool, &self.loading)
-        return False
 
 
 @cython.final
@@ -490,5 +472,4 @@ hooks.part_count = part_count
 hooks.encode_part = encode_part
 TYPE_VECTOR_SET = register_type("vectorset", &hooks)
 register_streaming(TYPE_VECTOR_SET, None, PartReceiver)
-register_steps(TYPE_VECTOR_SET, DecodingSteps)
 piece_finders[<int>TYPE_VECTOR_SET] = find_piece
