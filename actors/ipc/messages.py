@@ -371,7 +371,9 @@ Aof = (
 # To shards: slot migration (shards/migration/moving.py)
 
 
-class OnSlots(Op[Literal["slots-await", "slots-size", "slots-drop", "slots-charge"]]):
+class OnSlots(
+    Op[Literal["slots-await", "slots-size", "slots-drop", "slots-charge", "slots-pinned"]]
+):
     slots: NotRequired[list[int]]  # may be omitted for "slots-charge"
 
 

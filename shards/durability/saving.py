@@ -9,8 +9,7 @@ The router process coordinates a save (router/control/durability/snapshots/savin
    key that the scan has not reached, the old value is copied first.
 4. A background thread compresses and writes the data (persistence/snapshot/snapshot_file).
 
-While clients are active, the scan gets 5% of the shard's time (shards/durability/pace), not
-counting the copying of old values. The thread then runs 25% of the time.
+The scan is background work (shards/lane/pace). On a busy shard, the thread runs 25% of the time.
 """
 
 from __future__ import annotations
@@ -38,10 +37,12 @@ from persistence.snapshot.snapshot_file import SnapshotFile
 from protocol.knobs import knob
 from protocol.slots import SLOTS
 from protocol.version import REDIS_VERSION
-from shards.durability.pace import Pace
 from shards.execution.batch.executor import Executor
 from shards.keyspace.keyspace import Keyspace
+from shards.lane.pace import DEMAND, Pace
 
+STEP_US: Final = 40
+"""How long a snapshot works between two checks for commands."""
 UNSERVED_STEP_US: Final = 4_000
 """The duration of a save or load step while no clients are being served."""
 WAITING_BYTES_MAX: Final = knob("save-waiting-bytes", 4 << 20, lowest=1024)
@@ -54,8 +55,6 @@ EXPORT_BACKLOG_BYTES: Final = 256 << 20
 
 It is raised to half the shard's used memory if that is more.
 """
-EXPORT_SPEEDUP: Final = 6
-"""How many times longer a full sync's steps are on a busy shard, where writes pile up meanwhile."""
 
 logger = logging.getLogger("shardis")
 
@@ -85,6 +84,7 @@ class Saving:
         self.ticket: Any = None
         self.granted: asyncio.Future[None] | None = None  # resolves when the pause takes effect
         self.snapshot: Snapshot | None = None
+        self.pace = Pace()
         self.task: asyncio.Task[dict[str, Any]] | None = None
         self.libraries: Callable[[], list[bytes]] = list  # see persistence/rdb/definitions
         self.on_libraries: Callable[[list[bytes]], object] = lambda texts: None
@@ -334,23 +334,20 @@ class Saving:
         return {"error": problem, "bytes": file.written, "copied": snapshot.copied_bytes}
 
     async def _walk(self, snapshot: Snapshot, file: SnapshotFile, kept: bool) -> None:
-        runner = self.executor.runner
-        pace = Pace(time.monotonic(), runner.commands_processed)
+        pace, step_us = self.pace, UNSERVED_STEP_US if kept else STEP_US
+        pace.skip()
         delayed = 0  # keys for which rdb-key-save-delay has been spent
         while True:
-            step_us = pace.next_step_us(time.monotonic(), runner.commands_processed)
-            if file.is_socket and pace.is_busy:
-                step_us *= EXPORT_SPEEDUP
-            file.gentle = pace.is_busy and not kept
+            file.gentle = DEMAND.is_busy() and not kept
             if file.waiting > WAITING_BYTES_MAX:
                 await asyncio.sleep(LOOK_SECONDS)
+                pace.skip()
                 continue
             delay_us = int(self.values["rdb-key-save-delay"])
             if delay_us <= 0:
-                if snapshot.step(UNSERVED_STEP_US if kept else step_us):
+                if not pace.run(lambda: not snapshot.step(step_us)):
                     return
                 delayed = snapshot.written
-                pace.ended(time.monotonic())
                 await asyncio.sleep(0 if kept else pace.pause_seconds)
                 continue
             # The delay also applies to the keys that were saved early because of a write.

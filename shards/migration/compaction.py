@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable
 from typing import Final
 
 from actors.system.process_stats import resident_bytes
@@ -19,13 +18,13 @@ from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
 from shards.keyspace.zone import Zone
+from shards.lane.pace import Pace
 from shards.memory.heap import HeapSweep
-from shards.migration.slices import Slices
 
 CHUNK_HEADER_BYTES: Final = 8
-SLICE_SECONDS: Final = 0.002
-REST_SECONDS: Final = 0.001
-"""Compaction works in slices, and serves commands for this long after each."""
+SHARE: Final = 1 / 2
+"""The share of a busy shard's time. Moves and saves wait for compaction."""
+POLL_SECONDS: Final = 0.001
 LAZYFREE_SECONDS_MAX: Final = 5.0
 """How long to wait for large values that are being freed in the background."""
 ZONE_BYTES_MIN: Final = 4 << 20
@@ -46,6 +45,7 @@ class Compactor:
     def __init__(self, keyspace: Keyspace, limit: MemoryLimit) -> None:
         self._keyspace = keyspace
         self._limit = limit
+        self._pace = Pace(SHARE)
         self._end_page: int | None = None
         self.is_running = False
 
@@ -61,13 +61,13 @@ class Compactor:
         pages that are already free.
         """
         while self.is_running:  # noqa: ASYNC110 - left over from a cancelled move
-            await asyncio.sleep(REST_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
         self.is_running = True
         try:
             until = time.monotonic() + LAZYFREE_SECONDS_MAX
             while self._keyspace.lazyfree_pending and time.monotonic() < until:  # noqa: ASYNC110
-                await asyncio.sleep(REST_SECONDS)
-            await _run(HeapSweep().step)
+                await asyncio.sleep(POLL_SECONDS)
+            await self._pace.finish(HeapSweep().step)
             failures = 0
             enough = goal + (self.slack() - goal) * REMAINDER_SHARE
             for _ in range(ROUNDS_MAX if spare else 0):
@@ -88,19 +88,8 @@ class Compactor:
         same blocks again and again: those that fit no gap end up there.
         """
         zone = Zone(size, self._end_page)
-        await _run(zone.prepare)
-        await _run(DefragPass(self._keyspace, zone=zone).step)
-        await _run(zone.release)
-        await _run(HeapSweep().step)
+        await self._pace.finish(zone.prepare)
+        await self._pace.finish(DefragPass(self._keyspace, zone=zone).step)
+        await self._pace.finish(zone.release)
+        await self._pace.finish(HeapSweep().step)
         self._end_page = zone.first_page or None
-
-
-async def _run(step: Callable[[], bool]) -> None:
-    """Call `step` in time slices, until it returns False."""
-    slices = Slices(SLICE_SECONDS, 1.0)
-    until = slices.begin()
-    while step():
-        if time.perf_counter() >= until:
-            slices.end()
-            await asyncio.sleep(REST_SECONDS)
-            until = slices.begin()

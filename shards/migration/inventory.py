@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 import time
 from array import array
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterator
+from functools import partial
 from typing import Final
 
 from actors.ipc.messages import MeasureSlots, ShardMemory
 from protocol.slots import SLOTS
 from shards.execution.call.runner import Runner
+from shards.lane.pace import Pace
 from shards.migration.compaction import Compactor
+from shards.migration.pinning import PinnedPages
 from shards.migration.sizing import add_key_counts, measure_slot
-from shards.migration.slices import Slices
 
 STEP_SECONDS: Final = 0.001
-SHARE: Final = 1 / 4
-"""The shortest time slice for migration work, and its share of a longer wait (see Slices)."""
+"""The shortest time slice for copying or deleting keys."""
+MEASURE_SHARE: Final = 1 / 3
+"""The share of a busy shard's time for measuring slots, which a command may be waiting for."""
 DATABASES_AT_ONCE: Final = 16
 """The keys of this many databases are counted in one step."""
 DATABASE_BYTES: Final = 12 * SLOTS
@@ -33,17 +36,15 @@ async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]
     those slots)
     """
     found: list[list[int]] = []
-    slices = Slices(STEP_SECONDS, SHARE)
-    left, until = message["bytes"], slices.begin()
+    steps = _measure(runner, message, found)
+    await Pace(MEASURE_SHARE).finish(lambda: next(steps, False))
+    return found
 
-    async def next_slice() -> float:
-        slices.end()
-        await asyncio.sleep(0)
-        return slices.begin()
 
+def _measure(runner: Runner, message: MeasureSlots, found: list[list[int]]) -> Iterator[bool]:
+    left = message["bytes"]
     for slot in message["slots"]:
-        if time.perf_counter() >= until:
-            until = await next_slice()
+        yield True
         if not runner.keyspace.slot_databases(slot):
             found.append([])
             continue
@@ -53,13 +54,25 @@ async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]
             element, whole = max(element, step[2]), max(whole, step[3])
             if size > message["largest"]:
                 break
-            if time.perf_counter() >= until:
-                until = await next_slice()
+            yield True
         found.append([size, documents, element, whole, pinned])
         left -= size
         if left < 0:
             break
-    return found
+
+
+async def pinned_bytes(runner: Runner, slots: list[int]) -> list[int]:
+    """Return the memory that each slot's collections pin beyond the earlier slots'. O(elements)"""
+    pages, added = PinnedPages(runner.keyspace), []
+
+    def count() -> Iterator[bool]:
+        for slot in slots:
+            before = pages.size
+            yield from pages.add_slot(slot)
+            added.append(pages.size - before)
+
+    await Pace(MEASURE_SHARE).finish(partial(next, count(), False))
+    return added
 
 
 def count_keys(
@@ -85,8 +98,7 @@ def count_keys(
         return array("I", [counts[s] if kept is None or kept[s] else 0 for s in wanted]).tobytes()
 
     async def finish() -> bytes:
-        while step():  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await Pace(MEASURE_SHARE).finish(step)
         return result()
 
     return finish() if step() else result()

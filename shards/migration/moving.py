@@ -12,6 +12,7 @@ The router (router/control/topology/slot_migration) directs these steps with the
 Quoted words are message fields, and -> marks the reply.
 
     source  slots-measure   -> the sizes of the leading slots (shards/migration/inventory.py)
+            slots-pinned    -> the memory that the collections of these slots keep resident
             slots-memory    -> the shard's slack, its search indexes, and the room below maxmemory
             slots-compact   release the pages of moved keys, until the slack is at most "slack"
             slots-blocked   -> how many blocked commands the workers would have to resend to the
@@ -88,12 +89,18 @@ from shards.execution.call.runner import Runner
 from shards.execution.state.locks import Locks
 from shards.execution.state.memory_limit import TransitAccount
 from shards.lane.effects import TO_AOF
+from shards.lane.pace import DEMAND, Pace
 from shards.migration.compaction import Compactor
 from shards.migration.following import Following
-from shards.migration.inventory import SHARE, STEP_SECONDS, count_keys, measure_slots, memory_of
+from shards.migration.inventory import (
+    STEP_SECONDS,
+    count_keys,
+    measure_slots,
+    memory_of,
+    pinned_bytes,
+)
 from shards.migration.leaving import Changes
 from shards.migration.sizing import measure_slot
-from shards.migration.slices import Slices
 
 BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
 """The target size of the key data in one message."""
@@ -197,7 +204,7 @@ class Leaving:
         self.sealed = False
         self.keys_at_once = self.piece_bytes_max = sys.maxsize
         self.oversized: tuple[int, int] | None = None  # the slot and size of a larger piece
-        self.slices = Slices(STEP_SECONDS, SHARE)
+        self.pace = Pace()
         self.steps = self._steps()
 
     def close(self) -> None:
@@ -253,7 +260,7 @@ class Leaving:
         Normally this also stops after a time slice or `self.keys_at_once` keys. `all_there_are`
         lifts those two limits, for the last keys before the slots change owner.
         """
-        until = self.slices.begin()
+        until = time.perf_counter() + self.pace.begin(STEP_SECONDS)
         cargo = self.cargo
         keys, unfinished = cargo.keys, self.unfinished
         while next(self.steps):
@@ -265,7 +272,7 @@ class Leaving:
             if is_enough and not all_there_are:
                 break
         self.parts = split_chunks(self._with_omissions(cargo.take()), PLACE_BYTES)
-        self.slices.end()
+        self.pace.end()
 
     def _with_omissions(self, items: bytes) -> bytes:
         """Add a record for each document in `items` that the target must not index in full."""
@@ -428,7 +435,7 @@ class Moving:
         self._hidden: set[int] = set()  # slots whose keys are not counted
         self._doomed: deque[int] = deque()  # hidden slots whose keys are queued for deletion
         self._rest = (0, 0)  # where deletion resumes in the first slot of `_doomed`
-        self._deleting = Slices(STEP_SECONDS, SHARE)
+        self._deleting = Pace()
         self._freed: asyncio.Event | None = None  # set whenever a slot has been emptied
         # The number of flushes and swaps when the import began, or -1 if there is no import.
         self._exchanges = -1
@@ -520,6 +527,8 @@ class Moving:
                 return self._executor.serving.count_blocked(message["slots"])
             case "slots-measure":
                 return measure_slots(self._runner, message)
+            case "slots-pinned":
+                return pinned_bytes(self._runner, message["slots"])
             case "slots-memory":
                 return memory_of(self._runner, self._compactor)
             case "slots-compact" if self._compactor is not None:
@@ -599,7 +608,7 @@ class Moving:
             "done": leaving.is_done,
             "left": leaving.left_bytes() if leaving.is_listed else 0,
             "sealed": seals and self._seal(message),
-            "commands": self._runner.commands_processed,
+            "busy": DEMAND.is_busy(),
         }
 
     def _seal(self, message: ReadSlots) -> bool:
@@ -893,7 +902,7 @@ class Moving:
         if self._executor.locks.has_whole:  # a rollback could restore flushed keys
             self._call_later(RETRY_SECONDS, self._delete_some)
             return
-        until = self._deleting.begin()
+        until = time.perf_counter() + self._deleting.begin(STEP_SECONDS)
         self._runner.refresh_time()
         while self._doomed:
             with self._context.effects.only(TO_AOF), self._garbage:
@@ -908,6 +917,6 @@ class Moving:
                 break
         self._deleting.end()
         if self._doomed:
-            self._call_later(0, self._delete_some)
+            self._call_later(self._deleting.pause_seconds, self._delete_some)
         else:
             self._garbage.close()

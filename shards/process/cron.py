@@ -14,6 +14,7 @@ from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
+from shards.lane.pace import Pace
 from shards.migration.compaction import Compactor
 from shards.modules.timeseries.labels import purge_labels
 from shards.port.port import ShardPort
@@ -24,16 +25,13 @@ from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
 from shards.views.field_expiry import expire_fields, has_field_ttls
 
-EXPIRE_STEP_SECONDS = 0.001
 EXPIRE_SHARE = 1 / 3
-"""The share of time that active expiry may use, as for redis-server's slow and fast cycles."""
+"""Active expiry's share of a busy shard's time, as for redis-server's slow and fast cycles."""
 REINDEXING_COST = 32
 """The cost of reindexing a hash for search, relative to deleting its expired field.
 
 While indexing lags, the time budget for field expiry is divided by this.
 """
-PURGE_PAUSE_SECONDS = 0.001
-"""The pause between two steps of removing freed time series from the label index."""
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
 GARBAGE_SHARE = 1 / 2000
@@ -75,6 +73,8 @@ class Cron:
         self.keyspace = self.runner.keyspace
         self.expire_cycle_us = 0
         self.cron_us = 0
+        self.expiry_pace = Pace(EXPIRE_SHARE)
+        self.purge_pace = Pace()
         self.limited_bytes = 0  # total over all shards at the last maxmemory check
         self.reclaimer = Reclaimer(loop, self.keyspace, compactor)
         self.collected_at = time.monotonic()
@@ -119,6 +119,7 @@ class Cron:
         self.appendonly.cron()
         self.surveying.cron()
         if not self.is_purging:
+            self.purge_pace.skip()
             self._purge_labels()
         trim_links()
         page, index = self.boot.page, self.boot.index
@@ -141,9 +142,9 @@ class Cron:
         self.loop.call_later(period, self._cron)
 
     def _purge_labels(self) -> None:
-        self.is_purging = purge_labels()
+        self.is_purging = self.purge_pace.run(purge_labels)
         if self.is_purging:
-            self.loop.call_later(PURGE_PAUSE_SECONDS, self._purge_labels)
+            self.loop.call_later(self.purge_pace.pause_seconds, self._purge_labels)
 
     def _collect_garbage(self) -> None:
         """Run Python's cycle collector.
@@ -192,9 +193,11 @@ class Cron:
             pause = near if is_filling else 0.1
             self.loop.call_later(pause, self._keep_memory_limit)
 
-    def _expire(self) -> None:
+    def _expire(self, has_backlog: bool = False) -> None:
         """Run a step of active expiry: once per cron period, or faster while there is a backlog."""
-        pause = 1 / max(1, self.settings.hz)
+        pause, pace, has_more = 1 / max(1, self.settings.hz), self.expiry_pace, False
+        if not has_backlog:
+            pace.skip()
         self.executor.advance_clock()
         # Add the list elements that other shards have moved here. Their worker may have stopped,
         # and their target keys may be about to expire.
@@ -203,7 +206,7 @@ class Cron:
         # Time is frozen while a transaction has locked the whole shard.
         frozen = self.paused or self.expire_from or self.executor.locks.has_whole
         if self.settings.active_expire and not frozen:
-            budget = min(EXPIRE_STEP_SECONDS, pause * EXPIRE_SHARE)
+            budget = pace.begin()
             unfinished = self.keyspace.expired_time_cap_reached
             started = time.monotonic()
             self.executor.use_expiry_time()
@@ -220,10 +223,10 @@ class Cron:
             elapsed = time.monotonic() - started
             self._record_expiry(elapsed)
             self.cron_us += int(elapsed * 1e6)
-            if more_fields or self.keyspace.expired_time_cap_reached != unfinished:
-                pause = min(pause, elapsed * (1 / EXPIRE_SHARE - 1))
+            pace.end()
+            has_more = more_fields or self.keyspace.expired_time_cap_reached != unfinished
         self.census.publish()
-        self.loop.call_later(pause, self._expire)
+        self.loop.call_later(pace.pause_seconds if has_more else pause, self._expire, has_more)
 
     def _record_expiry(self, seconds: float) -> None:
         """Record the duration of an active expiry cycle, and report slow ones to LATENCY."""

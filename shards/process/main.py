@@ -48,6 +48,7 @@ from shards.inspect import contract
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
+from shards.lane.pace import DEMAND
 from shards.memory.heap import trim_memory, tune_allocator
 from shards.migration.compaction import Compactor
 from shards.migration.moving import ALL_SLOTS, Moving
@@ -280,6 +281,10 @@ class ShardProcess:
             setting, was_active = int(self.values["spin-microseconds"]), self.scheduler.was_active
             self.spinning = Spinning(self.loop, fused, setting, was_active, is_shard=True)
             self.spinning.follow(self.boot.topology)
+        inputs = select.poll()
+        inputs.register(self.scheduler.fileno(), select.POLLIN)
+        DEMAND.has_input = lambda: inputs.poll(0) or self.executor.has_more
+        DEMAND.cpu_seconds = partial(working_seconds, self.stats.fused_loop)
         run_process(self.loop, self._start())
 
     async def _start(self) -> None:
@@ -388,7 +393,8 @@ class ShardProcess:
             case "survey":
                 return self.surveying.answer(slots=message["slots"])
             case "load":
-                return *self.runner.load_figures(), working_seconds(self.stats.fused_loop)
+                seconds = working_seconds(self.stats.fused_loop) - self.saving.pace.cpu_seconds
+                return *self.runner.load_figures(), seconds
             case "sample":
                 return self.sampling.answer(message)
             case "libraries":

@@ -17,6 +17,7 @@ from typing import Final
 
 from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
+from shards.lane.pace import Pace
 from shards.memory.heap import HeapSweep
 from shards.migration.compaction import Compactor
 
@@ -28,9 +29,6 @@ SLACK_SHARE_MIN: Final = 1 / 16
 """Slack is excessive once its growth exceeds both SLACK_BYTES_MIN and this share of the data."""
 RETRY_SECONDS: Final = 60.0
 """The interval between sweeps for slack that survived one: a snapshot may have pinned it."""
-SLICE_SECONDS: Final = 0.00025
-PAUSE_SECONDS: Final = 0.001
-"""The work is done in slices, with a pause after each."""
 PASSES_MIN: Final = 4
 """Defragmentation passes that need not show progress: the first ones only merge small gaps."""
 PASSES_MAX: Final = 16
@@ -63,7 +61,7 @@ class Reclaimer:
         self.checks = 0  # consecutive checks that found excess slack
         self.needs_defrag = False  # slack has grown since the last defragmentation
         self.defrag_at = 0.0  # the earliest time for the next defragmentation
-        self.cpu_seconds = 0.0  # spent in slices
+        self.pace = Pace()
 
     def check(self) -> None:
         """Start returning unused heap memory to the operating system, if enough has built up.
@@ -86,13 +84,10 @@ class Reclaimer:
             self.loop.call_later(CHECK_SECONDS, self.check)
 
     def _run(self, steps: Iterator[bool]) -> None:
-        until, cpu_before = time.monotonic() + SLICE_SECONDS, time.thread_time()
-        for _ in () if self.compactor.is_running else steps:
-            if time.monotonic() >= until:
-                self.cpu_seconds += time.thread_time() - cpu_before
-                self.loop.call_later(PAUSE_SECONDS, self._run, steps)
-                return
-        self.loop.call_later(CHECK_SECONDS, self.check)
+        if not self.compactor.is_running and self.pace.run(lambda: next(steps, False)):
+            self.loop.call_later(self.pace.pause_seconds, self._run, steps)
+        else:
+            self.loop.call_later(CHECK_SECONDS, self.check)
 
     def _reclaim(self) -> Iterator[bool]:
         used = self.keyspace.used_memory
@@ -105,7 +100,7 @@ class Reclaimer:
 
     def _defrag(self) -> Iterator[bool]:
         keyspace = self.keyspace
-        started, cpu_before, changes = time.monotonic(), self.cpu_seconds, keyspace.changes
+        started, cpu_before, changes = time.monotonic(), self.pace.cpu_seconds, keyspace.changes
         wasted = 0
         for number in range(1, PASSES_MAX + 1):
             defrag = DefragPass(keyspace)
@@ -114,7 +109,7 @@ class Reclaimer:
             if is_done or (number > PASSES_MIN and defrag.wasted > wasted * (1 - PROGRESS_MIN)):
                 break
             wasted = defrag.wasted
-        self.defrag_at = started + (self.cpu_seconds - cpu_before) / CPU_SHARE_MAX
+        self.defrag_at = started + (self.pace.cpu_seconds - cpu_before) / CPU_SHARE_MAX
         # Writes may have opened gaps as fast as the passes closed them.
         was_busy = keyspace.changes - changes > keyspace.total_size * WASTE_SHARE_MIN
         self.needs_defrag = (was_busy and not is_done) or defrag.pinned > keyspace.total_size // 2

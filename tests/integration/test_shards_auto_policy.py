@@ -55,6 +55,22 @@ def run_until(server, traffic, condition):
     raise AssertionError
 
 
+def test_it_measures_during_a_save_and_splits_after_it(own_server, monkeypatch):
+    monkeypatch.setenv("SHARDIS_KNOBS", EAGER + ",shape-gain-percent=0")
+    server = own_server(shards=1, workers=1, extra=("--rdb-key-save-delay", "1000000"))
+    with server.client(60) as client:
+        client.call("MSET", *(word for n in range(KEYS) for word in (f"k:{n}", 0)))
+        client.call("BGSAVE")
+        client.call("CONFIG", "SET", "shards", "auto")
+        for _ in attempts(what=lambda: shape_of(server), pause_seconds=0):
+            cache_and_queue(client)
+            if (found := shape_of(server))["ticks"] >= 10:
+                break
+        assert (found["shards"], found["obstacle"]) == (1, "a save is in progress")
+        client.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+        run_until(server, lambda: cache_and_queue(client), lambda found: found["shards"] > 1)
+
+
 def test_it_learns_a_queue_splits_and_merges_for_dependent_work(own_server, monkeypatch):
     monkeypatch.setenv("SHARDIS_KNOBS", EAGER + ",shape-gain-percent=0")
     server = own_server(shards=0, workers=1, extra=("--appendonly", "yes"))

@@ -13,7 +13,8 @@ from router.control.replication import role
 from router.control.supervisor import requests
 from router.control.topology.slot_migration import copier, cutover, limits, mover
 from sessions.host import clients
-from shards.migration import moving, slices
+from shards.lane import pace
+from shards.migration import moving
 from tests.sim.clock import Clock
 
 WORK_SECONDS = 0.00002  # how far perf_counter advances with each call
@@ -30,7 +31,7 @@ def simulated_time(monkeypatch):
 
     monkeypatch.setattr(Clock, "__init__", use)
     replication = served, full_sync, replicas, replicator, connection, link, role, requests
-    for module in (copier, cutover, mover, moving, slices, clients, *replication):
+    for module in (copier, cutover, mover, moving, pace, clients, *replication):
         monkeypatch.setattr(module, "time", time)
 
 

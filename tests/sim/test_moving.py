@@ -214,7 +214,7 @@ def test_keys_that_have_gone_are_deleted_though_a_flushall_is_undone(
     rollback then brought the keys back.
     """
     monkeypatch.setattr(moving, "STEP_SECONDS", 0)
-    monkeypatch.setattr(moving, "SHARE", 0)
+    monkeypatch.setattr("shards.lane.pace.SLICE_SECONDS_MAX", 0)
     monkeypatch.setattr(moving, "KEYS_AT_ONCE", 1)
     options = Options(worker_deaths=4, deaths=0, stops=0)
 

@@ -48,7 +48,7 @@ class Driver:
     async def run(self) -> None:
         while True:
             began = time.monotonic()
-            if self._reshaper.active and self._reshaper.obstacle() is None:
+            if self._may_measure():
                 try:
                     await self._tick()
                     self._reshaper.ticks += 1
@@ -59,6 +59,12 @@ class Driver:
                 self._meter.reset()  # a save or a resize is not the clients' load
             elapsed_ms = (time.monotonic() - began) * 1000
             await asyncio.sleep((TICK_MS - (elapsed_ms if elapsed_ms < TICK_MS else 0)) / 1000)
+
+    def _may_measure(self) -> bool:
+        """A save may not hide that one shard is saturated, but would distort a split's trial."""
+        reshaper = self._reshaper
+        is_unsplit = reshaper.shards == 1 and not reshaper.target
+        return reshaper.active and (not reshaper.obstacle() or (is_unsplit and reshaper.is_saving))
 
     def _machine(self) -> Machine:
         return Machine(processors(), self._config["io-workers"], self._reshaper.shards_max)
@@ -73,9 +79,13 @@ class Driver:
             sample = await self._meter.sample(TICK_MS / 1000)
             if sample is None:
                 return
+        elif reshaper.is_saving:  # the clients may want the time that the save has taken
+            return
         began, may_learn = time.thread_time(), self._regrouping.may_learn
         advice = advisor.step(load, sample, active_groups(), now, may_learn=may_learn)
         excess_seconds = time.thread_time() - began - THINKING_SECONDS
+        if advice is not None:
+            await reshaper.wait_for_save()
         if advice is None or reshaper.obstacle() or reshaper.shards != load.shards:
             return
         if advice.shards == load.shards:

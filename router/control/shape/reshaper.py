@@ -24,7 +24,7 @@ from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, default_shards, has_explicit_shards
-from router.control.maintenance.scheduler import Operation, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor
@@ -113,6 +113,16 @@ class Reshaper:
         if self.target or time.monotonic() < self._retry_at:
             return self._setback or "the last resize has yet to finish"
         return None
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether the obstacle is a running save or AOF rewrite."""
+        saves = self._scheduler.running & {Operation.SAVE, Operation.REWRITE}
+        return any(self.obstacle() == one.status for one in saves)
+
+    async def wait_for_save(self) -> None:
+        if self.is_saving:
+            await self._scheduler.wait_for(Resource.DATASET)
 
     def explain(self, reason: str, outlook: str) -> None:
         """Set the status texts that INFO shows for `shards auto`.
@@ -237,9 +247,10 @@ class Reshaper:
     async def _abandon(self, count: int, problem: str) -> None:
         """Give up an unfinished resize, so that the policy can decide again. No slot moves back."""
         self._attempts = 0
-        self._failure = f"the change to {_shards(count)} was abandoned: {problem}"
-        logger.warning("shards auto: %s", self._failure)
-        await self._set_mode(ModeRecord(Mode.AUTO, 0, self._failure))
+        failure = f"the change to {_shards(count)} was abandoned: {problem}"
+        logger.warning("shards auto: %s", failure)
+        await self._set_mode(ModeRecord(Mode.AUTO, 0, failure))
+        self._failure = failure  # only now, or INFO would show it beside a running resize
 
     async def force(self, count: int) -> None:
         """Resize to `count` shards, for DEBUG RESHAPE. Raises ResizeError."""

@@ -22,8 +22,6 @@ LATE_SECONDS: Final = 0.01
 """How long to wait for a reply after its request's deadline. A shard ignores an expired request."""
 REMAINING_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
 """The cutover starts once fewer bytes than this remain to be resent."""
-IDLE_COMMANDS_MAX: Final = 10
-"""Copying is throttled if the source runs more commands than this between two steps."""
 REST_FACTOR: Final = 3.0
 WORK_SECONDS_MAX: Final = 0.003
 """When throttled, copying sleeps REST_FACTOR times as long as a step took, up to WORK_SECONDS_MAX.
@@ -57,12 +55,12 @@ def _require_small_pieces(found: dict[str, Any]) -> None:
         raise Immovable([slot], too_slow(slot, size))
 
 
-def _yields(job: Job, giver: Child, commands: int, before: int) -> bool:
-    """Whether to throttle the copy, given the source's command count now and a step earlier.
+def _yields(job: Job, giver: Child) -> bool:
+    """Whether to throttle the copy while the source is busy (shards/lane/pace).
 
     An automatic merge is not throttled, because its clients are slowed down until it ends.
     """
-    return 0 <= before < commands - IDLE_COMMANDS_MAX and not (job.is_automatic and giver.leaving)
+    return not (job.is_automatic and giver.leaving)
 
 
 class Copier:
@@ -104,7 +102,7 @@ class Copier:
         left = 0
         kept: asyncio.Task[bool] | None = None
         places = cycle(range(PLACES))
-        commands, locked_polls, hurries = -1, 0, False
+        locked_polls, hurries = 0, False
         try:
             while job.state == "moving":
                 # Sleep before each step, as changes would pile up in a sleep after the last one.
@@ -133,11 +131,10 @@ class Copier:
                     if locked_polls >= LOCKED_POLLS_MAX and left <= LOCKED_BYTES_MAX:
                         break
                     await asyncio.sleep(LOCKED_SECONDS)
-                elif rests and not hurries and _yields(job, giver, found["commands"], commands):
+                elif rests and not hurries and found["busy"] and _yields(job, giver):
                     await asyncio.sleep(
                         REST_FACTOR * min(time.monotonic() - began, WORK_SECONDS_MAX)
                     )
-                commands = found["commands"]
             if kept is not None and not await kept:
                 raise Lost(EMPTIED)
             return left

@@ -31,7 +31,7 @@ save(directory?,id?,index?,keep,path,position?,shards?) saved() seek-hold() sett
 shutdown(at_once) slots-await(slots?) slots-awaited(slots) slots-blocked(slots) slots-charge(slots?)
 slots-compact(slack,spare) slots-count(database,slots?) slots-credit(bytes) slots-drop(slots?)
 slots-have(keys) slots-leave(keys,piece?,slots) slots-left()
-slots-measure(bytes,largest,pieces,slots,streams) slots-memory()
+slots-measure(bytes,largest,pieces,slots,streams) slots-memory() slots-pinned(slots?)
 slots-put(bytes,cut,indexed,place,sealed,until?) slots-read(bytes?,place,seals?,until?)
 slots-received() slots-size(slots?) slots-stay() slots-unseal() slowlog() slowlog-reset() stats()
 stay() stream-cut(path) stream-switch(on) stuck(shards) survey(slots) sync-all-logs() sync-log()

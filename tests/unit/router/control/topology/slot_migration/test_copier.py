@@ -26,7 +26,7 @@ def test_only_a_large_key_is_waited_for(monkeypatch, size, polls):
 
     async def ask(shard, message):
         asked.append(message)
-        locked = {"void": False, "bytes": 0, "listed": True, "left": size, "commands": 0}
+        locked = {"void": False, "bytes": 0, "listed": True, "left": size, "busy": False}
         return {**locked, "hurries": False, "done": len(asked) == POLLS_UNTIL_FREE}
 
     monkeypatch.setattr(copier, "ask", ask)
@@ -46,7 +46,7 @@ def test_a_busy_source_gets_short_rests_except_in_an_automatic_merge(
     async def ask(shard, message):
         step = next(steps)
         found = {"void": False, "bytes": 0, "listed": False, "left": 0, "hurries": False}
-        return {**found, "commands": 100 * step, "done": step == 3}
+        return {**found, "busy": step > 0, "done": step == 3}
 
     async def rest(seconds):
         rests.append(seconds)

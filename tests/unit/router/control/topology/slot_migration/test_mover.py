@@ -125,7 +125,7 @@ class Copying(Idle):
             return True
         self.reads += 1
         done = self.reads == self.last
-        found = {"bytes": 1000, "keys": 1, "left": 0, "commands": 0, "place": 0, "cut": False}
+        found = {"bytes": 1000, "keys": 1, "left": 0, "busy": False, "place": 0, "cut": False}
         return {
             **found,
             "void": False,
