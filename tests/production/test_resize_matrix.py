@@ -4,17 +4,22 @@ With ample memory, every step must finish. At the advised `maxmemory`, it must f
 limit, or be refused with nothing changed. The limit is stated with `memory-limit`, and checked
 against the processes' PSS. Each step prints a line, which `-s` shows.
 
+Mixes of strings and collections are split without a limit too, to compare the estimate with the
+real need.
+
     SHARDIS_MATRIX_MB    the memory limit (400); ample servers hold the same data. 250 suits a busy
                          machine, but leaves too little data for any plan to be refused.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
+from random import Random
 
 import pytest
 
@@ -115,6 +120,21 @@ def digest(client):
     return client.call("DEBUG", "DIGEST")
 
 
+def memory_of(server, client):
+    pids = [server.pid, *map(int, re.findall(rb"pid=(\d+)", status(client)))]
+    return processes.memory_bytes(pids, "Pss")
+
+
+def run_measured(server, client, *words):
+    """Run shardctl, and return its outcome and the server's peak memory meanwhile."""
+    with ThreadPoolExecutor() as pool:
+        running, peak = pool.submit(shardctl, server, *words), 0
+        while not running.done():
+            peak = max(peak, memory_of(server, client))
+            time.sleep(0.2)
+    return running.result(), peak
+
+
 @pytest.mark.parametrize("memory", ["ample", "limited"])
 @pytest.mark.parametrize("size", [100, 100_000, 10_000_000])
 @pytest.mark.parametrize("kind", [*SIZED, *GROWN])
@@ -122,21 +142,16 @@ def test_a_plan_finishes_or_changes_nothing(own_server, monkeypatch, kind, size,
     monkeypatch.setattr("tests.support.shardctl.SECONDS_MAX", 900)
     is_limited, advised = memory == "limited", advised_maxmemory(LIMIT, 1, 2)
     server = own_server(shards=2, workers=1, extra=("--memory-limit", str(LIMIT * is_limited)))
-    with server.client(600) as client, ThreadPoolExecutor() as pool:
+    with server.client(600) as client:
         fill(client, kind, size, int(advised * 0.97))
         client.call("CONFIG", "SET", "maxmemory", advised * is_limited, "appendonly", "yes")
         until(lambda: not info(client, "aof_rewrite_in_progress"), 600)
         expected = digest(client)
         for seed, (step, words) in enumerate(STEPS.items()):
-            before, peak = layout(client), 0
+            before = layout(client)
             assert before
             with Load(server, clients=1, seed=seed) as writer:
-                running = pool.submit(shardctl, server, *words)
-                while not running.done():
-                    pids = [server.pid, *map(int, re.findall(rb"pid=(\d+)", status(client)))]
-                    peak = max(peak, processes.memory_bytes(pids, "Pss"))
-                    time.sleep(0.2)
-            done = running.result()
+                done, peak = run_measured(server, client, *words)
             outcome = "refused" if done.returncode else "finished"
             figures = f"peak {peak // MIB} MB, wait {writer.slowest * 1000:.0f} ms"
             print(f"\n{kind} {size} {memory} {step}: {outcome}, {figures} {done.stderr.strip()}")
@@ -146,3 +161,65 @@ def test_a_plan_finishes_or_changes_nothing(own_server, monkeypatch, kind, size,
                 assert "MB missing" in done.stderr
                 assert layout(client) == before
         assert digest(client) == expected
+
+
+def fill_mix(client, share, arrangement, total):
+    """Write `total` bytes, with `share` of them in collections of about 4 kB.
+
+    Those come "apart" from the strings, "interleaved" with them, or "aged" by more writes that
+    evict random keys.
+    """
+    rng, names, kinds = Random(0), itertools.count(), itertools.cycle(INTERLEAVED)
+    words = [f"{n:0100}" for n in range(32)]
+    pairs = flat(enumerate(words))
+    collections = {
+        "hash": encode("HSET", KEY, *pairs),
+        "list": encode("RPUSH", KEY, *words),
+        "set": encode("SADD", KEY, *words),
+        "zset": encode("ZADD", KEY, *pairs),
+        "stream": encode("XADD", KEY, "*", *pairs),
+    }
+    strings = [encode("SET", KEY, "x" * size) for size in range(50, 1000, 10)]
+
+    def write(share):
+        chance = share / (share + 7 * (1 - share))  # a collection is as large as seven strings
+        batch = (
+            collections[next(kinds)] if rng.random() < chance else rng.choice(strings)
+            for _ in range(1000)
+        )
+        requests = b"".join(one.replace(KEY, b"k:%08d" % next(names)) for one in batch)
+        client.send(encode("CLIENT", "REPLY", "OFF") + requests)
+        client.call("CLIENT", "REPLY", "ON")
+
+    while (used := info(client, "used_memory")) < total:
+        write(used < total * share if arrangement == "apart" else share)
+    client.call("CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", total)
+    for _ in range(next(names) * 2 // 1000 if arrangement == "aged" else 0):
+        write(share)
+
+
+@pytest.mark.parametrize(("memory", "fullness"), [("ample", 1), ("limited", 1), ("limited", 0.67)])
+@pytest.mark.parametrize("arrangement", ["apart", "interleaved", "aged"])
+@pytest.mark.parametrize("share", [0.06, 0.3, 0.8])
+def test_a_mix_needs_no_more_than_its_estimate(
+    own_server, monkeypatch, share, arrangement, memory, fullness
+):
+    monkeypatch.setattr("tests.support.shardctl.SECONDS_MAX", 900)
+    is_limited, advised = memory == "limited", advised_maxmemory(LIMIT, 1, 2)
+    server = own_server(shards="auto", workers=1, extra=("--memory-limit", str(LIMIT * is_limited)))
+    with server.client(600) as client:
+        fill_mix(client, share, arrangement, int(advised * fullness))
+        client.call("CONFIG", "SET", "maxmemory", advised)
+        plan = json.loads(
+            client.call("SHARDIS", "MOVE", 1, "8192-16383", "DRYRUN").split(b"\r\n")[1]
+        )
+        before = memory_of(server, client)
+        done, peak = run_measured(server, client, "shards", "add")
+    print(
+        f"\n{share:.0%} collections, {arrangement}, {fullness:.0%} full, {memory}: estimate "
+        f"{plan['memory_needed'] // MIB} MB, real {(peak - before) // MIB} MB, "
+        f"peak {peak // MIB} MB {done.stderr.strip() * done.returncode}"
+    )
+    assert peak - before <= plan["memory_needed"]
+    assert peak <= LIMIT or not is_limited
+    assert not done.returncode or (is_limited and "Nothing was changed" in done.stderr)

@@ -15,9 +15,10 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Final
 
-from actors.ipc.messages import Compact, MeasureSlots, ShardMemory
+from actors.ipc.messages import Compact, MeasureSlots, OnSlots, ShardMemory
 from actors.system import footprint
 from actors.system.container import memory_bytes, reserved_memory, spare_memory
 from actors.system.disk_queue import DATA_DISK
@@ -58,6 +59,7 @@ class Verdict:
     memory_needed: int
     memory_available: int
     disk_needed: int
+    maxmemory_needed: int = 0  # for larger search indexes and more databases
     refusal: str = ""
     immovable: dict[int, str] = field(default_factory=dict)  # slots that must stay, and why
 
@@ -110,6 +112,18 @@ async def measure(
     return [SlotSize(*sizes) if sizes else EMPTY for sizes in await ask(shard, request)]
 
 
+async def _stranded_share(shard: Child, sizes: dict[int, SlotSize], leaving: list[int]) -> float:
+    """Have `shard` count its pinned pages, for `needs.stranded_share`. Raises Lost."""
+    content, gone = combined(sizes.values()), set(leaving)
+    if not (content.pinned and leaving):
+        return 0
+    order = [*(slot for slot in sizes if slot not in gone), *reversed(leaving)]
+    asked = [slot for slot in order if sizes[slot].pinned]
+    added = dict(zip(asked, await ask(shard, OnSlots(op="slots-pinned", slots=asked)), strict=True))
+    pages = list(accumulate(added.get(slot, 0) for slot in order))[::-1]
+    return needs.stranded_share(content, [sizes[slot] for slot in leaving], pages[: len(leaving)])
+
+
 @dataclass(eq=False, repr=False)
 class Limits:
     """Applies the limits on memory, disk space and pauses to slot moves."""
@@ -131,6 +145,7 @@ class Limits:
                     routes.setdefault((owners[slot], target), []).append(slot)
         sizes: dict[int, SlotSize] = {}
         shards: dict[int, needs.Shard] = {}
+        budget = self._budget()
 
         async def survey(shard: Child) -> None:
             is_source = any(source == shard.index for source, _ in routes)
@@ -138,18 +153,22 @@ class Limits:
             pairs = zip(slots, await measure(shard, slots), strict=True)
             sizes.update(found := {slot: size for slot, size in pairs if size is not EMPTY})
             state = await self._state(shard)
-            shards[shard.index] = state._replace(content=combined(found.values()))
+            moving = (s for route, some in routes.items() if route[0] == shard.index for s in some)
+            leaving = [s for s in moving if s in found and not _obstacle(s, found[s], budget)]
+            share = await _stranded_share(shard, found, leaving)
+            content = combined(found.values())
+            shards[shard.index] = state._replace(content=content, stranded_share=share)
 
         involved = {number for route in routes for number in route}
         await asyncio.gather(*(survey(shard) for shard in running if shard.index in involved))
-        budget = self._budget()
         stay = {s: why for s, size in sizes.items() if (why := _obstacle(s, size, budget))}
         movable = sizes.keys() - stay.keys()
         moving = {key: [sizes[s] for s in slots if s in movable] for key, slots in routes.items()}
         transfers = [Transfer(*key, combined(found)) for key, found in moving.items()]
         largest = max((size.in_transit for found in moving.values() for size in found), default=0)
         loose = sum(size.total - size.pinned for _, _, size in transfers)
-        in_transit = largest + min(loose, self._tolerated)
+        pinned = min(sum(size.pinned for _, _, size in transfers), SLACK_BYTES_MIN // 2)
+        in_transit = largest + min(loose + pinned, self._tolerated)
         verdict = await self._judge(shards, transfers, count, in_transit)
         verdict.immovable = stay
         blocking = (why for slot, why in stay.items() if owners[slot] >= count)
@@ -166,9 +185,11 @@ class Limits:
     ) -> Verdict:
         """Compare the needs of a plan, or of one batch of `job`, with what is available."""
         running, spare = len(self._supervisor.shards), spare_memory()
-        earlier = job.pinned if job else 0
+        stubborn = sum(one.stubborn for one in self._vacated.values())
+        earlier = min(job.pinned, stubborn) if job else 0
+        returning = sum(one.holes for one in self._vacated.values()) - stubborn if job else 0
         server = needs.Server(
-            shards, running, self._used, self._config["maxmemory"], spare, earlier
+            shards, running, self._used, self._config["maxmemory"], spare, earlier, returning
         )
         memory, counted = needs.estimate(server, transfers, count, in_transit)
         moved = sum(size.total for _, _, size in transfers)
@@ -176,7 +197,7 @@ class Limits:
         stale = self._rewriter.stale_after(moved) if self._rewriter and moved else 0
         limited = (one.memory["room"] for one in shards.values() if one.memory["maximum"])
         room = max(min(limited, default=NO_LIMIT), 0)
-        verdict = Verdict(max(memory, stale), max(spare, 0), disk)
+        verdict = Verdict(max(memory, stale), max(spare, 0), disk, counted)
         if memory > max(spare, 0):
             remedy = f"Raise the memory limit{self._alternatives(count, counted)}"
             verdict.refusal = f"{_lacks('free memory', memory, spare)}. {remedy}"
@@ -318,7 +339,7 @@ class Limits:
         tolerated = min(self._tolerated, spare // 2)
         if vacated.holes - vacated.stubborn <= tolerated:
             return
-        is_futile = 2 * batch.pinned > batch.total  # then only free pages are released
+        is_futile = not batch.is_compactable  # then only free pages are released
         goal = vacated.slack + tolerated // 4
         async with self._scheduler.run(Operation.COMPACT):
             request = Compact(op="slots-compact", slack=goal, spare=0 if is_futile else spare // 2)

@@ -4,8 +4,9 @@ Moving keys raises the resident memory in two ways:
 
 - Briefly, because a batch exists on both shards until its cutover.
 - For good, where the source cannot return the pages. It can compact strings and listpacks. Other
-  collections and the search indexes are *pinned*: the estimate assumes that their memory stays
-  resident, as *holes* that only the same shard can reuse.
+  collections are *pinned*: each page that holds a node of one that stays remains resident, with
+  *holes* that only the same shard can reuse. The source counts those pages
+  (shards/migration/pinning). The memory of search indexes is assumed to stay resident.
 """
 
 from __future__ import annotations
@@ -23,8 +24,6 @@ PIECE_FACTOR: Final = 8
 """Both shards and the AOF buffer what is copied in one step, several times over."""
 INDEX_FACTOR: Final = 32
 """The most that the indexes take per byte of documents."""
-PIN_FACTOR: Final = 16
-"""The scattered nodes of a collection keep this multiple of their size in pages resident."""
 CHANGED_SHARE: Final = 1 / 8
 """The share of the data that clients are assumed to modify during a save."""
 NEGLIGIBLE_BYTES: Final = 2 << 20
@@ -48,6 +47,11 @@ class SlotSize(NamedTuple):
         return max(self.element, self.whole)
 
     @property
+    def is_compactable(self) -> bool:
+        """Whether enough of the data can move within its heap to make compaction worthwhile."""
+        return 2 * self.pinned <= self.total
+
+    @property
     def in_transit(self) -> int:
         """The memory that these keys need only while they are copied."""
         return footprint.resident(self.total - self.pinned) + self.piece * PIECE_FACTOR
@@ -66,6 +70,7 @@ class Shard(NamedTuple):
     content: SlotSize
     holes: int = 0
     vacated: int = 0  # the bytes that have left it, and not been replaced by other moves
+    stranded_share: float | None = None  # see `stranded_share`; unknown for a single batch
 
 
 class Transfer(NamedTuple):
@@ -84,6 +89,7 @@ class Server:
     maxmemory: int
     spare: int
     earlier: int = 0  # for a batch, the pinned bytes that its job has already added
+    returning: int = 0  # for a batch, the holes that the next compaction may return
 
 
 class Needs(NamedTuple):
@@ -102,9 +108,7 @@ def estimate(server: Server, transfers: Sequence[Transfer], count: int, in_trans
     for source, target, size in (one for one in transfers if one.size.total):
         giver, taker = server.shards[source], server.shards.get(target)
         index = _index_growth(giver, taker, size)
-        loose = size.total - size.pinned
-        stuck_share = min(PIN_FACTOR * giver.content.pinned / max(giver.content.total, 1), 1)
-        arriving[target] += size.pinned + int(loose * stuck_share) + index
+        arriving[target] += _stranded(giver, size) + index
         indexes += index
         own = giver.memory["arrays"]
         for array in set(own).difference(taker.memory["arrays"] if taker else ()):
@@ -120,13 +124,38 @@ def estimate(server: Server, transfers: Sequence[Transfer], count: int, in_trans
     negligible = max(NEGLIGIBLE_BYTES, server.used * RETURN_SHARE * is_return)
     if lasting and lasting + server.earlier > negligible:
         save = footprint.save_bytes(int(server.used * CHANGED_SHARE), max(count, server.count))
-        memory = lasting + max(in_transit, save)  # no save runs during a batch
+        memory = lasting + max(in_transit, save - server.returning)  # no save runs during a batch
         unused = server.maxmemory - server.used
         memory += footprint.room_to_grow(unused, server.spare, memory, server.earlier)
     counted = indexes + (databases if databases > NEGLIGIBLE_BYTES else 0)
     # A departing shard takes its vocabulary and its databases with it.
     is_counted = count >= server.count and counted > server.maxmemory * TOLERANCE
     return Needs(memory, counted if is_counted else 0)
+
+
+def stranded_share(content: SlotSize, leaving: Sequence[SlotSize], pages: Sequence[int]) -> float:
+    """Return the largest share of the leaving keys that their source still holds memory for.
+
+    `leaving` has the slots in the order of their moves. `pages[n]` is the memory that collections
+    pin just before slot n leaves.
+    """
+    moved, pinned, peak = 0, content.pinned, 0.0
+    for size, pinned_pages in zip(leaving, pages, strict=True):
+        moved += size.total - size.pinned
+        # All other data is equally likely to have filled the rest of those pages. They are counted,
+        # so they need no allowance for fragmentation.
+        gaps = max(pinned_pages - pinned, 0) * footprint.DATA_SHARE_MAX
+        peak = max(peak, moved * min(gaps / max(content.total - pinned, 1), 1) + size.pinned)
+        moved, pinned = moved + size.pinned, pinned - size.pinned
+    return peak / max(moved, 1)
+
+
+def _stranded(giver: Shard, size: SlotSize) -> int:
+    """Return how many bytes of these keys stay resident after they have left `giver`."""
+    if (share := giver.stranded_share) is None:
+        return size.pinned
+    uncompacted = 0 if size.is_compactable else size.total - size.pinned
+    return min(int(size.total * share) + uncompacted, size.total)
 
 
 def _index_growth(giver: Shard, taker: Shard | None, size: SlotSize) -> int:

@@ -25,6 +25,7 @@ class Rig:
         self.sizes, self.owners = [STRINGS] * 1024, [1] * 512 + [0] * 512
         blank = {"slack": 50 * MB, "indexes": 0, "databases": 0, "maximum": 0, "room": 0}
         self.memory = [{**blank, "arrays": []} for _ in range(2)]
+        self.is_scattered = True  # each slot's collections touch every page of their shard
         self.spare, self.compactions = 1024 * MB, 0
         self.shards = [SimpleNamespace(index=index, epoch=0) for index in range(2)]
         page = SimpleNamespace(shard=lambda *_: 512 * MB, total=lambda _: 1024 * MB)
@@ -41,7 +42,10 @@ class Rig:
         memory = self.memory[shard.index]
         if message["op"] == "slots-measure":
             return [self.sizes[slot] for slot in message["slots"]]
-        if message["op"] == "slots-compact" and message["spare"]:
+        if message["op"] == "slots-pinned":
+            own = [self.sizes[slot].pinned for slot in message["slots"]]
+            return [640 * MB] + [0] * (len(own) - 1) if self.is_scattered else own
+        if message["op"] == "slots-compact" and (message["spare"] or not self.is_scattered):
             self.compactions += 1
             self.spare += memory["slack"] - message["slack"]
             memory["slack"] = message["slack"]
@@ -112,6 +116,26 @@ def test_empty_slots_join_a_batch_up_to_the_next_obstacle(rig):
 def test_collections_that_stay_pin_the_pages_of_strings(rig):
     rig.sizes[400:512] = [HASHES] * 112
     assert rig.assess(range(400)).memory_needed > 400 * MB
+
+
+@pytest.mark.parametrize("size", [HASHES, SlotSize(MB, pinned=MB // 16)])
+@pytest.mark.parametrize("unused_mb", [0, 300])
+def test_collections_on_their_own_pages_need_little(rig, size, unused_mb):
+    rig.sizes, rig.is_scattered = [size] * 1024, False
+    rig.config.values["maxmemory"] = (1024 + unused_mb) * MB
+    rig.spare = rig.assess().memory_needed
+    assert rig.spare < 40 * MB
+    rig.move()
+
+
+def test_a_plan_whose_collections_stay_behind_for_a_while_finishes(rig):
+    rig.sizes[511], rig.is_scattered = SlotSize(8 * MB, pinned=8 * MB), False
+    rig.spare = rig.assess().memory_needed
+    assert rig.spare < 80 * MB
+    rig.is_scattered = True
+    assert rig.assess().memory_needed > 500 * MB
+    rig.is_scattered = False
+    rig.move()
 
 
 def test_a_plan_leaves_room_to_reach_maxmemory(rig):
