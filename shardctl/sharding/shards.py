@@ -12,23 +12,46 @@ import click
 from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
-from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.common.options import EXIT_NO, print_json, refuse, server_command
 from shardctl.common.status import parse_info, take_status
+from shardctl.lifecycle.restart import GRACE
 from shardctl.sharding.move import AUTO_IS_OFF, Job, cancellable, is_auto, watch
+from shardctl.sharding.restart_resize import restart_with
 
 
 @click.command()
 @click.argument("action", type=click.Choice(["add", "remove"]), required=False)
 @click.argument("number", type=click.IntRange(min=0), required=False)
+@click.option("--restart", is_flag=True, help="Resize by a restart, which needs less memory.")
+@click.option("--yes", is_flag=True, help="Restart without asking for confirmation.")
+@GRACE
 @server_command
-def shards(target: Target, as_json: bool, action: str | None, number: int | None) -> None:
+def shards(
+    target: Target,
+    as_json: bool,
+    action: str | None,
+    number: int | None,
+    restart: bool,
+    yes: bool,
+    grace: int,
+) -> None:
     """List, add or remove shards.
 
     "add" starts NUMBER shards (default: 1) and moves slots to them. "remove" moves the slots off
     shard NUMBER (default: the last), and the last shard takes over its number. The server stays
     online. Ctrl-C cancels the remaining moves; a shard that still owns slots is kept. The exit
     code is 1 unless all the moves finish.
+
+    With --restart, this states the expected pause, then restarts the server as "upgrade" does and
+    spreads the slots evenly. Where that cannot work, it prints the steps to take instead.
     """
+    if action == "add" and number == 0:
+        raise click.UsageError("add at least one shard")
+    if restart:
+        if action is None or (action == "remove" and number is not None):
+            raise click.UsageError("--restart goes with 'add [NUMBER]' or a plain 'remove'")
+        _restart(target, (number or 1) if action == "add" else -1, grace, yes, as_json)
+        return
     with Client(target) as client, contextlib.ExitStack() as stack:
         if action is None:
             if number is not None:
@@ -37,8 +60,6 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             return
         wanted: int = _figures(client)["wanted"]
         was_auto = is_auto(client)
-        if action == "add" and number == 0:
-            raise click.UsageError("add at least one shard")
         cancelled = stack.enter_context(cancellable())
         try:
             if action == "add":
@@ -56,6 +77,8 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
                 print_json({**found, "error": refusal, "moves": []})
             else:
                 click.echo(f"Nothing was changed: {refusal}", err=True)
+                if "restart the server" in refusal:
+                    click.echo("To resize by a restart, add --restart.", err=True)
             click.get_current_context().exit(EXIT_NO)
         if was_auto:
             click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
@@ -70,12 +93,35 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             click.echo(f"Some slots were not moved: {found['problem']}", err=True)
         if found["error"]:
             click.echo(found["error"], err=True)
-        elif has_file:
-            click.echo("Run 'shardctl config rewrite' to save this shard count in the config file.")
         else:
-            click.echo(f"To keep this count, start the server with --shards {found['shards']}.")
+            click.echo(_how_to_keep(found["shards"], has_file))
     has_moved = not found["error"] and all(job["state"] == "done" for job in moved)
     click.get_current_context().exit(0 if has_moved and found["shards"] == wanted else EXIT_NO)
+
+
+def _restart(target: Target, change: int, grace: int, yes: bool, as_json: bool) -> None:
+    with Client(target) as client:
+        wanted, was_auto = _figures(client)["shards"] + change, is_auto(client)
+    if not wanted:
+        refuse("The only shard cannot be removed.")
+    pause_ms = restart_with(target, wanted, grace, asks=not yes, as_json=as_json)
+    with Client(target) as client:
+        found, has_file = _figures(client), _has_config_file(client)
+    if found["shards"] != wanted:
+        refuse(f"The server restarted with 'shards {found['shards']}'. Check its config file.")
+    if was_auto:
+        click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
+    if as_json:
+        print_json({**found, "moves": [], "pause_ms": pause_ms})
+    else:
+        click.echo(f"{wanted} shard{'s' * (wanted != 1)}; clients paused for {pause_ms:.0f} ms")
+        click.echo(_how_to_keep(wanted, has_file))
+
+
+def _how_to_keep(count: int, has_file: bool) -> str:
+    if has_file:
+        return "Run 'shardctl config rewrite' to save this shard count in the config file."
+    return f"To keep this count, start the server with --shards {count}."
 
 
 def _has_config_file(client: Client) -> bool:

@@ -14,9 +14,11 @@ from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.introspection.help import help_reply
 from protocol.reply import Reply
+from protocol.settings.cluster_mode import has_shard_ports
 from protocol.settings.words import bytes_of, text_of
 from protocol.slots import SLOTS
 from router.config import ConfigError, saved_primary
+from router.config.directives import PROCESSES_MAX
 from router.config.kinds import ValueRefused
 from router.control.admin import LIFECYCLE, Call, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
@@ -28,6 +30,7 @@ from router.control.replication.moving_in import RECORD_BYTES_MAX
 from router.control.topology.slot_migration.mover import WAITING_MAX, SlotMover
 
 if TYPE_CHECKING:
+    from router.acl.users import Acl
     from router.config import Config
     from router.control.configurator import Configurator
     from router.control.durability.aof.rewriting import Rewriter
@@ -74,8 +77,9 @@ HELP: Final = (
     b"    Restart processes (such as 'worker 0') one at a time, and return the restart ID.",
     b"RESTARTS",
     b"    Return the pending and recent restarts as JSON.",
-    b"UPGRADE <grace-seconds>",
+    b"UPGRADE <grace-seconds> [SHARDS <count> [DRYRUN]]",
     b"    Start replacing the running server with the installed version.",
+    b"    SHARDS gives it a new shard count. DRYRUN only returns the plan for that, as JSON.",
     b"UPGRADE-STATUS",
     b"    Return the state of the current or last upgrade as JSON.",
     b"FORGET-REPLICAS",
@@ -204,12 +208,41 @@ async def shardis_restarts(call: Call, restarts: Restarts) -> None:
     _reply_json(call.reply, [job.figures() for job in restarts.jobs])
 
 
-@admin_command("SHARDIS|UPGRADE", arity=3, flags=LIFECYCLE)
-async def shardis_upgrade(call: Call, config: Config, upgrade: Upgrade) -> None:
+@admin_command("SHARDIS|UPGRADE", arity=-3, flags=LIFECYCLE)
+async def shardis_upgrade(
+    call: Call, config: Config, acl: Acl, upgrade: Upgrade, resizer: Resizer
+) -> None:
     """Start replacing the running server with the installed version."""
     _require_own_port(config, call.caller)
-    upgrade.begin(_seconds(call.args[2]))
+    grace, count = _seconds(call.args[2]), 0
+    match [word.upper() for word in call.args[3:]]:
+        case []:
+            pass
+        case [b"SHARDS", number, *rest] if rest in ([], [b"DRYRUN"]):
+            count = _restart_count(call, config, acl, number)
+            plan = await upgrade.plan_resize(count, await resizer.growth(count))
+            if rest:
+                _reply_json(call.reply, asdict(plan))
+                return
+            if plan.refusal:
+                raise CommandError(bytes_of(f"ERR {plan.refusal}"))
+        case _:
+            raise CommandError(SYNTAX)
+    upgrade.begin(grace, count)
     call.reply.ok()
+
+
+def _restart_count(call: Call, config: Config, acl: Acl, number: bytes) -> int:
+    """Parse the shard count for a restart, and check that the caller may set it."""
+    if not 0 < (count := _integer(number)) <= PROCESSES_MAX:
+        raise CommandError(b"ERR the shard count must be between 1 and %d" % PROCESSES_MAX)
+    if not acl.permits(call.caller["user"], (b"CONFIG", b"SET", b"shards", number)):
+        raise CommandError(b"NOPERM changing the shard count needs permission for CONFIG SET")
+    if call.in_exec:
+        raise CommandError(b"ERR the shard count can't be changed inside a transaction")
+    if has_shard_ports(config.values):
+        raise CommandError(b"ERR a server with shard ports can't be resized by a restart in place")
+    return count
 
 
 @admin_command("SHARDIS|UPGRADE-STATUS", arity=2, flags=LIFECYCLE)

@@ -33,8 +33,9 @@ from functools import partial
 from typing import Any, Final, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
-from actors.system.container import spare_memory
+from actors.system.container import memory_bytes, spare_memory
 from actors.system.disk_queue import DATA_DISK
+from actors.system.disk_space import free_bytes
 from actors.system.footprint import upgrade_bytes
 from actors.system.memory_file import memory_file
 from protocol.version import SHARDIS_VERSION
@@ -45,8 +46,9 @@ from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
+from router.control.lifecycle.restart_resize import Resources, RestartPlan, plan_restart
 from router.control.lifecycle.restarting import Restarts
-from router.control.lifecycle.runtime_state import RuntimeState
+from router.control.lifecycle.runtime_state import RuntimeState, as_text
 from router.control.lifecycle.script_cache import collect_scripts, restore_scripts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import (
@@ -210,15 +212,39 @@ class Upgrade:
         scripts, self._scripts, self.predecessor.scripts = self._scripts, None, None
         return None if scripts is None else partial(restore_scripts, self._supervisor, scripts)
 
-    def begin(self, grace_seconds: float) -> None:
+    def begin(self, grace_seconds: float, shards: int = 0) -> None:
         """Start an upgrade in the background; `figures` reports progress. Raises UpgradeError.
 
-        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
+        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish. A
+        nonzero `shards` is the new server's shard count.
         """
+        self._require_settled()
+        self._require_replaceable()
+        self.state, self.error = "preparing", ""
+        self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds, shards))
+
+    async def plan_resize(self, count: int, growth: int) -> RestartPlan:
+        """Plan a restart with `count` shards, which take `growth` more. Raises UpgradeError."""
+        self._require_settled()
+        config, page, obstacle = self._config, self._supervisor.plan.page, ""
+        try:
+            self._require_replaceable()
+        except UpgradeError as error:
+            obstacle = f"the server cannot restart in place ({error})"
+        directory = self._rewriter.place.base if config["appendonly"] else config["dir"]
+        disk = await DATA_DISK.run(free_bytes, str(directory))
+        keys, used = page.total("keys"), page.total("used_memory")
+        return plan_restart(
+            config, count, Resources(keys, used, growth, memory_bytes(), disk), obstacle
+        )
+
+    def _require_settled(self) -> None:
         if self.state in ("preparing", "ending"):
             raise UpgradeError("an upgrade is already in progress")
         if self._supervisor.is_loading:
             raise UpgradeError("the dataset is still loading")
+
+    def _require_replaceable(self) -> None:
         if os.getpid() == 1:
             raise UpgradeError(
                 "can't upgrade a server running as PID 1; start a new container instead"
@@ -236,10 +262,8 @@ class Upgrade:
             raise UpgradeError(
                 f"an upgrade needs {needed >> 20} MB of free memory; restart the server instead"
             )
-        self.state, self.error = "preparing", ""
-        self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds))
 
-    async def _run(self, grace_seconds: float) -> None:
+    async def _run(self, grace_seconds: float, shards: int) -> None:
         successor: Successor | None = None
         try:
             async with self._scheduler.run(Operation.UPGRADE):
@@ -250,7 +274,11 @@ class Upgrade:
                 if step_aside is not None and (refusal := await step_aside()):
                     raise UpgradeError(refusal)
                 before = self._settings()
-                successor = await self._prepared(RuntimeState.capture(self._config, self._acl))
+                state = RuntimeState.capture(self._config, self._acl)
+                if shards:
+                    loaded = as_text("shards", self._config.loaded["shards"])
+                    state.directives["shards"] = loaded, str(shards)
+                successor = await self._prepared(state)
                 self.state = "ending"
                 await self._close_primary_port()  # clients can use the group's other servers
                 await self._end_clients(grace_seconds)

@@ -197,6 +197,10 @@ class Resizer:
             raise ResizeError(verdict.refusal)
         self._pinned = pinned
 
+    async def growth(self, count: int) -> int:
+        """Return how much used_memory would grow with `count` shards. Raises MoveError. O(keys)"""
+        return (await self._moves.assess(await self._plan(count, set()), count)).maxmemory_needed
+
     async def _plan(self, count: int, pinned: set[int]) -> Moves:
         loads = mixed_loads(await self._moves.keys())
         weights = [float(one < count) for one in range(max(len(self._supervisor.shards), count))]
