@@ -28,6 +28,7 @@ from actors.system.descriptors import (
     router_descriptors,
 )
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
+from actors.system.process import disable_huge_pages
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
 from persistence.files.mode_file import Mode
@@ -129,6 +130,8 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         print(f"Can't open the log file: {error.strerror}", file=sys.stderr)
         return 1
     STATED.size = config["memory-limit"]
+    if config["disable-thp"] and not disable_huge_pages():
+        logger.warning("Ignoring 'disable-thp yes': the kernel does not permit it")
     is_successor = VARIABLE in os.environ
     place = AofLocation(config, is_successor=is_successor)
     try:

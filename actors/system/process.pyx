@@ -30,6 +30,7 @@ cdef extern from "<sys/prctl.h>" nogil:
     int prctl(int option, ...)
     const int PR_SET_PDEATHSIG
     const int PR_SET_NAME
+    const int PR_SET_THP_DISABLE
 
 # Of this process: where its arguments are, and how long they were with the environment.
 cdef char *_title_start = NULL
@@ -56,6 +57,12 @@ def die_with_parent(int signal_number, int parent):
         raise OSError("PR_SET_PDEATHSIG was refused")
     if os.getppid() != parent:
         raise ProcessLookupError(f"the parent process {parent} is gone")
+
+
+def disable_huge_pages() -> bool:
+    """Turn transparent huge pages off for this process and its future children, if possible."""
+    cdef unsigned long none = 0
+    return prctl(PR_SET_THP_DISABLE, <unsigned long>1, none, none, none) == 0
 
 
 def set_name(bytes name):

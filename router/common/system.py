@@ -85,14 +85,14 @@ def overcommit(machine: Machine, _: Settings) -> str | None:
     )
 
 
-def huge_pages(machine: Machine, _: Settings) -> str | None:
+def huge_pages(machine: Machine, settings: Settings) -> str | None:
     path = "sys/kernel/mm/transparent_hugepage/enabled"
     modes = machine.read(path)
-    if "[always]" not in modes:
+    if "[always]" not in modes or settings.get("disable-thp") in (True, "yes"):
         return "" if modes else None
     return (
         "Transparent huge pages are always enabled, so freed memory may never return to the OS. "
-        f"Write 'madvise' to /{path} on every boot."
+        f"Set 'disable-thp yes', or write 'madvise' to /{path} on every boot."
     )
 
 

@@ -63,7 +63,6 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "bgsave_cpulist": harmless(NOT_NEEDED),
     "bio_cpulist": harmless(NOT_NEEDED),
     "crash-memcheck-enabled": harmless(NOT_NEEDED),
-    "disable-thp": harmless(SO_FAR),
     "dynamic-hz": harmless(NOT_NEEDED),
     "enable-module-command": harmless(NOT_NEEDED),
     "io-threads": harmless(NOT_NEEDED),

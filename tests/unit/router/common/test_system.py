@@ -41,7 +41,7 @@ BAD = {
 @pytest.fixture
 def config() -> Config:
     config = Config()
-    config.values.update({"shards": 2, "io-workers": 2})
+    config.values.update({"shards": 2, "io-workers": 2, "disable-thp": False})
     return config
 
 
@@ -56,6 +56,11 @@ def test_a_machine_that_is_well_set_up_is_good(tmp_path: Path, config: Config) -
     good, text = report(config.values, machine(tmp_path))
     assert good, text
     assert text == "".join(f"[{name}]...OK\n" for name in CHECKS)
+
+
+def test_huge_pages_are_harmless_if_the_server_turns_them_off(tmp_path, config):
+    config.values["disable-thp"] = True
+    assert not list(warnings(config.values, machine(tmp_path, **BAD["transparent-hugepages"])))
 
 
 def test_what_a_machine_does_not_tell_is_skipped(tmp_path: Path, config: Config) -> None:
