@@ -126,6 +126,7 @@ SOMETIMES = {
         "sync_guarantee_reason": "Why the guarantee is `inactive`.",
         "backup_followers": "Connected followers of a continuous backup.",
         "backup_age_seconds": "The age of the latest state that the backup can restore.",
+        "backup_restorable": "0 until the follower reports a state that can be restored.",
     },
     "cluster": {
         "cluster_member": "`server` on a node of a cluster across machines.",

@@ -139,6 +139,8 @@ def test_a_refused_follower_leaves_no_trace_and_a_refusing_store_raises_the_age(
     monkeypatch.setattr(DirectoryStore, "put", refuse)
     with following(server.port, archive, tmp_path):
         until(lambda: int(info(server).get("backup_age_seconds", 0)) >= 1)
+        assert int(info(server)["backup_age_seconds"]) > 365 * 86_400
+        assert info(server)["backup_restorable"] == "0"
     assert full_syncs(server) == 0
 
 
@@ -154,6 +156,7 @@ def test_the_age_follows_lost_objects_until_a_snapshot_replaces_them(
             next(archive.glob("snapshot-*")).unlink()
             until(lambda: int(info(server)["backup_age_seconds"]) >= 6)
         until(lambda: int(info(server)["backup_age_seconds"]) <= 2)
+        assert info(server)["backup_restorable"] == "1"
         assert keys_at(None) == {"a"}
         (snapshot,) = archive.glob("snapshot-*")
         snapshot.write_bytes(snapshot.read_bytes()[:-1])
