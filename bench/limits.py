@@ -29,6 +29,7 @@ LIMITS: Final = {
     "GET during a large transfer, p95 s": 0.05,
     "GET during a large transfer, max s": 0.5,
     "GET during a cross-shard move, max ms": 500.0,
+    "GET beside a huge value, max s": 0.1,
     "commands beside a slow reader, max s": 1.0,
     "cross-shard command, large/small key": 5.0,
     "lock release, long/short queue": 8.0,

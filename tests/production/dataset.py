@@ -1,6 +1,7 @@
 """Loads a dataset of mixed types, whose size is SHARDIS_SOAK_MB (2 GB by default).
 
-It includes five large collections. At the default size, each has a million elements.
+It includes five large collections. At the default size, each has a million elements. A tenth of
+the data is a stream with a consumer group, which `activity` keeps changing.
 """
 
 from __future__ import annotations
@@ -19,6 +20,10 @@ SIZE_MB = int(os.environ.get("SHARDIS_SOAK_MB", FULL_MB))
 ELEMENTS = 1_000_000 * SIZE_MB // FULL_MB
 LENGTHS = {"hash": "HLEN", "set": "SCARD", "zset": "ZCARD", "list": "LLEN", "stream": "XLEN"}
 BATCH = 1000
+ACTIVE_STREAM = "active:stream"
+ENTRY_BYTES = 1000
+ACTIVE_ENTRIES = (SIZE_MB << 20) // 10 // ENTRY_BYTES
+ACTIVE_STRINGS = 1000
 TTL_SECONDS = 30 * 86_400
 
 
@@ -46,9 +51,37 @@ def load(node: Production) -> None:
         for first in range(0, ELEMENTS, BATCH):
             send(_elements(range(first, min(first + BATCH, ELEMENTS)), text))
         batches = itertools.count()
-        while int(node.fields("memory")["used_memory"]) < SIZE_MB << 20:
+        while int(node.fields("memory")["used_memory"]) < (SIZE_MB << 20) * 9 // 10:
             send(_keys(next(batches), text))
     check(node)
+
+
+def add_active_keys(node: Production) -> None:
+    """Create the active stream, with a quarter of its entries pending."""
+    text = Texts()
+    node.insist("XGROUP", "CREATE", ACTIVE_STREAM, "g", 0, "MKSTREAM")
+    with node.client(PATIENCE_SECONDS) as client:
+        for first in range(0, ACTIVE_ENTRIES, BATCH):
+            adds = [("XADD", ACTIVE_STREAM, "*", "f", text(ENTRY_BYTES)) for _ in range(BATCH)]
+            read = "XREADGROUP", "GROUP", "g", first % 7, "COUNT", BATCH // 4
+            client.pipeline([*adds, (*read, "STREAMS", ACTIVE_STREAM, ">")])
+
+
+def activity(number: int) -> list[Command]:
+    """Return the nth request of a writer that changes the active keys, but not their size."""
+    entry = f"{number:0{ENTRY_BYTES}}"
+    return [
+        ("XADD", ACTIVE_STREAM, "MAXLEN", "~", ACTIVE_ENTRIES, "*", "f", entry),
+        ("XREADGROUP", "GROUP", "g", number % 7, "COUNT", 1, "STREAMS", ACTIVE_STREAM, ">"),
+        ("XAUTOCLAIM", ACTIVE_STREAM, "g", "cleaner", 0, 0, "COUNT", 2, "JUSTID"),
+        ("SET", f"active:{number % ACTIVE_STRINGS}", number),
+    ]
+
+
+def check_and_remove_active_keys(node: Production) -> None:
+    assert int(node.insist("XLEN", ACTIVE_STREAM)) >= ACTIVE_ENTRIES
+    assert int(node.insist("XPENDING", ACTIVE_STREAM, "g")[0]) > 0
+    node.insist("DEL", ACTIVE_STREAM, *(f"active:{n}" for n in range(ACTIVE_STRINGS)))
 
 
 def check(node: Production) -> None:

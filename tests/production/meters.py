@@ -7,6 +7,7 @@ import itertools
 import os
 import re
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
@@ -15,7 +16,8 @@ from tests.support import processes
 from tests.support.servers import Server
 
 MIB = 1 << 20
-SAMPLE_SECONDS = 0.2
+SAMPLE_SECONDS = 0.1
+SHARING_SECONDS = 5.0
 GROWTH_ROUNDS = 3
 GROWTH_BYTES_MIN = MIB
 GROWTH_SHARE_MIN = 0.005
@@ -32,12 +34,23 @@ def memory_bytes(pid: int) -> int:
     return 0
 
 
+def overcounted_bytes(pid: int) -> int:
+    """Return the part of `memory_bytes` that is the share of other, forked processes. O(pages)"""
+    with contextlib.suppress(OSError):
+        sizes = dict(re.findall(r"(\w+): +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text()))
+        if "Pss_Anon" in sizes:
+            return (int(sizes["Anonymous"]) - int(sizes["Pss_Anon"])) * 1024
+    return 0
+
+
 class PeakMemory(contextlib.ExitStack):
     """Tracks the peak total memory of a server's processes, by sampling in a thread."""
 
     def __init__(self, server: Server) -> None:
         super().__init__()
         self._server, self._peak, self._over = server, 0, threading.Event()
+        self._pids: list[int] = []
+        self._overcounted, self._counted_at = 0, 0.0
         thread = threading.Thread(target=self._run)
         thread.start()
         self.callback(thread.join)
@@ -48,7 +61,11 @@ class PeakMemory(contextlib.ExitStack):
             self._sample()
 
     def _sample(self) -> None:
-        total = sum(map(memory_bytes, self._server.pids()))
+        pids, now = self._server.pids(), time.monotonic()
+        if pids != self._pids or now - self._counted_at > SHARING_SECONDS:
+            self._overcounted = sum(map(overcounted_bytes, pids))
+            self._pids, self._counted_at = pids, now
+        total = sum(map(memory_bytes, pids)) - self._overcounted
         self._peak = max(self._peak, total)
 
     def take(self) -> int:

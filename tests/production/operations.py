@@ -9,9 +9,17 @@ import contextlib
 from collections.abc import Callable
 from random import Random
 
+from actors.system import footprint
+from router.config.sizing import default_shards, default_workers
 from tests.production.crowd import Crowd
+from tests.production.dataset import SIZE_MB
 from tests.production.servers import Production, ctl, production
 from tests.swarm.nodes import until
+
+# The operations add up to two workers and two shards.
+PROCESSES = default_workers() + 2, max(default_shards(), 2) + 2, footprint.PROCESS_BYTES
+LIMIT = footprint.overhead_bytes(*PROCESSES) + footprint.resident((SIZE_MB << 20) * 10 // 9)
+SIZING = {"memory-limit": LIMIT, "maxmemory": footprint.advised_maxmemory(LIMIT, *PROCESSES)}
 
 
 class Round(contextlib.ExitStack):
@@ -23,6 +31,10 @@ class Round(contextlib.ExitStack):
         self.crowd = Crowd(primary.port)
         self.replica: Production | None = None
         self.copies: list[tuple[Production, list[int]]] = []
+
+    def serving(self) -> Production:
+        """Return the server that takes writes, which is the replica after a failover."""
+        return self.primary if self.crowd.port == self.primary.port else self.replica
 
     def new_copy(self, name: str, **settings: object) -> Production:
         """Create a server for a copy of the data, to be started and checked after this round.
@@ -73,10 +85,14 @@ def rewrite_aof(run: Round) -> None:
     run.primary.await_fields("persistence", **done, aof_last_bgrewrite_status="ok")
 
 
-@operation
-def backup_and_restore(run: Round) -> None:
+def enable_aof(run: Round) -> None:
     run.primary.configure("appendonly", "yes")
     run.primary.await_complete_aof()
+
+
+@operation
+def backup_and_restore(run: Round) -> None:
+    enable_aof(run)
     copy = run.new_copy("restored", appendonly="yes")
     ctl(run.primary, "backup", copy.directory / "backup")
     ctl(None, "restore", copy.directory / "backup", copy.data)
@@ -93,7 +109,7 @@ def export_and_import(run: Round) -> None:
 @operation
 def attach_replica(run: Round) -> None:
     if run.replica is None:
-        run.replica = run.enter_context(production("replica"))
+        run.replica = run.enter_context(production("replica", **SIZING))
         run.replica.boot()
         run.replica.insist("REPLICAOF", "127.0.0.1", run.primary.port)
     run.replica.await_fields("replication", master_link_status="up")

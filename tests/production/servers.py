@@ -19,7 +19,7 @@ class Production(Node):
     patience = PATIENCE_SECONDS
 
     def environment(self) -> list[str]:
-        return ["SHARDIS_KNOBS="]
+        return [f"SHARDIS_KNOBS={self.knobs}"]
 
     @property
     def ended(self) -> bool:

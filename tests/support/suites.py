@@ -115,6 +115,9 @@ LONG = [
     *files("integration/replication", "events fence reloading"),
     *files("integration/search", "indexes settings tenants waits"),
     *files("meta", "launcher"),
+    *files("integration", "restart_resize"),
+    *files("production", "huge_values"),
+    *files("property", "chunked_values"),
     *files(
         "property",
         """aggregate aof_history defrag eviction_across_shards field_ttls index_following
