@@ -20,7 +20,7 @@ from shardctl.diagnosis.checks.copies import ages
 from shardctl.diagnosis.checks.model import Finding, Level
 from shardctl.diagnosis.checks.reading import Reading, Source
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
-from shardctl.diagnosis.group_advice import advise
+from shardctl.diagnosis.group_advice import advise, one_command
 from shardctl.diagnosis.host import examine_directory, read_host
 from shardctl.diagnosis.size import is_large
 
@@ -144,6 +144,8 @@ def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfil
         for one in advice:
             click.echo(f"note   {render.wrapped(one.describe(), 7)}")
             click.echo(f"           {one.rule}\n       Apply it with: {one.command}\n")
+        if len(advice) > 1:
+            click.echo(f"note   Apply all these rules in one restart: {one_command(advice)}\n")
         if not found and all(one.level < Level.CRITICAL for one in notes):
             click.echo(
                 "No problems found." + " Some checks did not run." * bool(diagnosis.unchecked)

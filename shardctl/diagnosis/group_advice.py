@@ -27,6 +27,7 @@ from shardctl.diagnosis.rules import recommend
 
 REQUESTS_MIN: Final = 50
 RANDOM_KEYS: Final = 256
+ADD: Final = "shardctl key-groups add "
 ADVICE_MAX: Final = 3
 SCAN_SECONDS_MAX: Final = 2.0
 SCAN_COUNT: Final = 1000
@@ -92,10 +93,17 @@ def advise(target: Target, text: str) -> list[Advice]:
     for count, rule in candidates(requests, _random_keys(target)):
         group, prefix = KeyGroups.of([rule]), _shell_word(rule.prefix)
         dashes = "-- " * rule.prefix.startswith(b"-")
-        command = f"shardctl key-groups add {dashes}{prefix} {_shell_word(rule.form())}"
+        command = f"{ADD}{dashes}{prefix} {_shell_word(rule.form())}"
         size = _size(target, group, frequent)
         advice.append(Advice(printable(rule.prefix), count, size, f"key-group {group}", command))
     return advice
+
+
+def one_command(advice: Sequence[Advice]) -> str:
+    """Return the command that applies all the rules, with a single restart."""
+    pairs = [one.command.removeprefix(ADD).removeprefix("-- ") for one in advice]
+    dashes = "-- " * any(one.prefix.startswith("-") for one in advice)
+    return f"{ADD}{dashes}{' '.join(pairs)}"
 
 
 def sampled_requests(info: Mapping[str, str]) -> list[Request]:

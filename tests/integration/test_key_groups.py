@@ -221,7 +221,9 @@ def test_the_doctor_finds_the_prefixes_behind_transactions_and_scripts(own_serve
         "key-group q: 1": (401, 1),
     }
     assert 800_000 < advice["key-group cart: 2"]["bytes"] < 1_200_000
-    assert "shardctl key-groups add cart: 2" in shardctl(server, "doctor").stdout
+    report = shardctl(server, "doctor").stdout
+    assert "shardctl key-groups add cart: 2" in report
+    assert "add cart: 2 q: 1\n" in report or "add q: 1 cart: 2\n" in report
 
 
 def test_one_command_applies_a_rule(own_server) -> None:

@@ -214,7 +214,7 @@ async def shardis_restarts(call: Call, restarts: Restarts) -> None:
 
 @admin_command("SHARDIS|UPGRADE", arity=-3, flags=LIFECYCLE)
 async def shardis_upgrade(
-    call: Call, config: Config, acl: Acl, upgrade: Upgrade, resizer: Resizer
+    call: Call, config: Config, acl: Acl, upgrade: Upgrade, resizer: Resizer, placement: Placement
 ) -> None:
     """Start replacing the running server with the installed version."""
     _require_own_port(config, call.caller)
@@ -230,6 +230,8 @@ async def shardis_upgrade(
                 return
             if plan.refusal:
                 raise CommandError(bytes_of(f"ERR {plan.refusal}"))
+            if not call.in_exec:
+                await placement.prepare(count)
         case _:
             raise CommandError(SYNTAX)
     upgrade.begin(grace, count)
