@@ -29,7 +29,7 @@ cdef class MessageOrder:
     cdef int64_t newest_ns[SHARDS_MAX]  # and the time of its newest entry
     cdef list waiting                   # (time, shard, arrival, entry with its body)
     cdef size_t waiting_bytes
-    cdef dict holds                     # (shard, number) -> time
+    cdef dict holds                     # (shard, number) -> time; INT64_MAX once it was skipped
     cdef uint64_t arrivals
     cdef int64_t delivered_ns           # entries up to this time have been handed out
 

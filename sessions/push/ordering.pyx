@@ -48,9 +48,13 @@ cdef class MessageOrder:
         if not 0 <= shard < <int32_t>SHARDS_MAX:
             raise ValueError(f"invalid shard index {shard}")
         self.shards = max(self.shards, shard + 1)
-        self.holds = {hold: time_ns for hold, time_ns in self.holds.items() if hold[0] != shard}
+        self.holds.update({hold: INT64_MAX for hold in self.holds if hold[0] == shard})
         if self.announced != NULL:
             self.received[shard] = <uint32_t>atomic_load(&self.announced[shard])
+
+    def drop_holds(self, int32_t shard):
+        """Forget what a dead shard has withheld, and return whether there was any. O(holds)"""
+        return bool([self.holds.pop(hold) for hold in list(self.holds) if hold[0] == shard])
 
     def awaited(self):
         """The shards that have a batch in flight, or withhold one. O(shards + holds)"""

@@ -291,6 +291,8 @@ cdef class Subscriptions:
         for change in list(self.changes.values()):
             if shard in change.missing and not self.order.confirm_last(shard, change.number):
                 self._known(change, shard)
+        if self.order.drop_holds(shard):    # their transactions may have been acknowledged
+            self.close_all(f"shard {shard} was lost with messages for them")
 
     # -- messages
 
@@ -402,7 +404,7 @@ cdef class Subscriptions:
             mine.catches_up = True      # others may have come before it
         return 0
 
-    def close_all(self):
+    def close_all(self, reason="this process fell behind and messages were dropped"):
         """Messages were lost: as in Redis, who can't keep up is closed."""
         cdef Session session
         sessions = {
@@ -410,10 +412,7 @@ cdef class Subscriptions:
             for session in <dict>found
         }
         if sessions:
-            logger.warning(
-                "Disconnecting %d subscribers: this process fell behind and messages were dropped",
-                len(sessions),
-            )
+            logger.warning("Disconnecting %d subscribers: %s", len(sessions), reason)
         for session in sessions:
             session.abort()
 

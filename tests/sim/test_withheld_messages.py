@@ -135,3 +135,20 @@ def test_a_stalled_transaction_delays_other_messages_only_for_a_while():
     assert listener.heard == [2, 3, 4]
     live(world, world.scripts)
     assert listener.heard == [2, 3, 4, 1]
+
+
+@pytest.mark.parametrize(("victim", "is_closed"), [(0, True), (2, False)])
+def test_subscribers_are_disconnected_if_withheld_messages_die_with_their_shard(victim, is_closed):
+    world = Logged(0)
+    (listener,) = subscribers(world, world.workers[:1])
+    listener.close_session = lambda session: session.closed_by_driver()
+    world.shards[1].stop(world.clock.now_us + 5_000_000)
+    Script(world, [[*block(1), ("PING",)]])
+    world.run_for(50_000)
+    Script(world, [[("PUBLISH", C, 2)]])
+    world.run_for(1_000_000)
+    world.shards[victim].kill()
+    world.announce()
+    live(world, world.scripts)
+    assert listener.session.closed == is_closed
+    assert listener.heard == ([2] if is_closed else [2, 1])
