@@ -25,7 +25,10 @@ UNSENT_BYTES_MIN: Final = 256 << 10
 FREE_SHARE_MIN: Final = 0.1
 LOOKAHEAD_CHECKS: Final = 3
 LOOKAHEAD_SHARE_MAX: Final = 0.15
-"""Growing output needs room for that many further checks, up to this share of the memory."""
+"""Growing pushes need room for that many further checks, up to this share of the memory.
+
+Replies do not: a large pipeline outgrows even a healthy reader, but then ends.
+"""
 
 logger = logging.getLogger("shardis")
 
@@ -49,7 +52,10 @@ class OutputGuard:
         if held < RESERVE_BYTES_MIN or held < reserved_memory():  # the latter reads files
             return
         limit, free = memory_bytes(), free_memory_bytes()
-        growth = LOOKAHEAD_CHECKS * (held - sum(before[one] for one in stalled))
+        endless = [
+            one for one in stalled if not (one.monitoring is None and one.subscribed is None)
+        ]
+        growth = LOOKAHEAD_CHECKS * sum(unsent[one] - before[one] for one in endless)
         needed = limit * FREE_SHARE_MIN + min(growth, limit * LOOKAHEAD_SHARE_MAX)
         for session in sorted(stalled, key=unsent.__getitem__, reverse=True):
             # A MONITOR's output has no end, and its feed takes memory in every process too.

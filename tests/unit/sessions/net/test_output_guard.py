@@ -22,7 +22,12 @@ from sessions.net import output_guard
     ],
 )
 def test_only_stalled_clients_go_and_only_as_many_as_needed(monkeypatch, free, sizes, evicted):
-    assert victims(monkeypatch, free, sizes) == evicted
+    assert victims(monkeypatch, free, sizes, subscribed=object()) == evicted
+
+
+@pytest.mark.parametrize(("free", "evicted"), [(100, []), (99, [0])])
+def test_a_pipeline_may_outgrow_its_reader_until_memory_is_short(monkeypatch, free, evicted):
+    assert victims(monkeypatch, free, [(10, 200)]) == evicted
 
 
 @pytest.mark.parametrize(("free", "evicted"), [(400, []), (399, [0])])
@@ -30,12 +35,12 @@ def test_a_monitor_may_hold_as_much_as_is_left(monkeypatch, free, evicted):
     assert victims(monkeypatch, free, [(400, 400)], monitoring=object()) == evicted
 
 
-def victims(monkeypatch, free, sizes, monitoring=None):
+def victims(monkeypatch, free, sizes, monitoring=None, subscribed=None):
     for name, size in ("memory_bytes", 1000), ("reserved_memory", 20), ("free_memory_bytes", free):
         monkeypatch.setattr(output_guard, name, Mock(return_value=size << 20))
     guard, clients = (
         output_guard.OutputGuard(),
-        [Mock(id=n, monitoring=monitoring) for n in range(len(sizes))],
+        [Mock(id=n, monitoring=monitoring, subscribed=subscribed) for n in range(len(sizes))],
     )
     for step in range(2):
         guard.check({one: sizes[one.id][step] << 20 for one in clients if sizes[one.id][step]})
