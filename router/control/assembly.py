@@ -234,7 +234,7 @@ class Assembly(Components):
         config, startup, replication = self.config, self.startup, self.replication
         data = self.saver, self.rewriter
         queries = self.member.new_queries() if self.member else None
-        self.health_monitor = HealthMonitor(replication, queries)
+        self.health_monitor = HealthMonitor(self.config, replication, queries)
         hand_over = self.member.hand_over if self.member else None
         self.shutdown = Shutdown(
             config,

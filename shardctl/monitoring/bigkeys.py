@@ -108,14 +108,17 @@ def bigkeys(
     ordered = sorted(types.items(), key=lambda item: -item[1][1])
     rows = [[kind, f"{keys:,}", render.human(size)] for kind, (keys, size) in ordered]
     render.show(render.table(("type", "keys >", "memory >"), rows), "")
-    columns = "memory >", "keys >", "without TTL >", "prefix"
+    columns = "memory >", "without TTL >", "keys >", "without TTL >", "prefix"
     render.show(render.table(columns, list(map(_prefix_cells, sums))))
 
 
 def _prefix_cells(one: dict[str, Any]) -> list[str]:
-    lasting = one["keys_without_ttl"]
-    share = "-" if lasting is None else f"{lasting / one['keys']:.0%}"
-    return [render.human(one["bytes"]), f"{one['keys']:,}", share, one["prefix"]]
+    def share(unit: str) -> str:
+        lasting = one[f"{unit}_without_ttl"]
+        return "-" if lasting is None else f"{lasting / max(one[unit], 1):.0%}"
+
+    size = render.human(one["bytes"])
+    return [size, share("bytes"), f"{one['keys']:,}", share("keys"), one["prefix"]]
 
 
 def _shown(name: str) -> str:

@@ -7,6 +7,7 @@ import time
 from typing import Final
 
 from router.common.info import Fields
+from router.config import Config
 from router.control.group.membership.queries import Queries
 from router.control.health import readiness
 from router.control.health.replica_age import OffsetHistory
@@ -19,8 +20,8 @@ SURVEY_SECONDS: Final = 2.0
 class HealthMonitor:
     """`queries` is None unless the server is in a sentinel group."""
 
-    def __init__(self, replication: Replication, queries: Queries | None) -> None:
-        self._replication, self._queries = replication, queries
+    def __init__(self, config: Config, replication: Replication, queries: Queries | None) -> None:
+        self._config, self._replication, self._queries = config, replication, queries
         self.offsets = OffsetHistory()
         self.readiness: Fields = []
 
@@ -36,5 +37,7 @@ class HealthMonitor:
 
     async def _survey_sentinels(self) -> None:
         while self._queries is not None:
-            self.readiness = await readiness.survey(self._queries)
+            replicas = len(self._config["sentinel-servers"].split()) - 1
+            voters = replicas if self._config["min-sync-replicas"] else 0
+            self.readiness = await readiness.survey(self._queries, voters)
             await asyncio.sleep(SURVEY_SECONDS)

@@ -17,16 +17,19 @@ UNFIT_FLAGS: Final = frozenset({"s_down", "disconnected"})
 DENIED: Final = "rejects this server's sentinel-auth-pass, or denies it SENTINEL"
 
 
-async def survey(queries: Queries) -> Fields:
-    """Ask every sentinel, and return the INFO fields with the verdict."""
+async def survey(queries: Queries, voters: int) -> Fields:
+    """Ask every sentinel, and return the INFO fields with the verdict.
+
+    `voters` is the number of replicas that must take part in an election.
+    """
     sentinels = queries.sentinels
-    found = await asyncio.gather(*(_ask(queries, one) for one in sentinels))
+    found = await asyncio.gather(*(_ask(queries, one, voters) for one in sentinels))
     return verdict(dict(zip(sentinels, found, strict=True)))
 
 
-async def _ask(queries: Queries, sentinel: Address) -> str:
+async def _ask(queries: Queries, sentinel: Address, voters: int) -> str:
     try:
-        if problem := problem_of(*await queries.monitored(sentinel)):
+        if problem := problem_of(*await queries.monitored(sentinel), voters):
             return problem
         await queries.check_quorum(sentinel)
     except QueryError as error:
@@ -42,16 +45,20 @@ async def _ask(queries: Queries, sentinel: Address) -> str:
     return ""
 
 
-def problem_of(primary: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> str:
+def problem_of(
+    primary: Mapping[str, str], replicas: Sequence[Mapping[str, str]], voters: int
+) -> str:
     """Return what would stop a sentinel's failover, given its SENTINEL MASTER and REPLICAS."""
     reachable = [one for one in replicas if UNFIT_FLAGS.isdisjoint(one["flags"].split(","))]
     if "s_down" in primary["flags"].split(",") and not reachable:
         return "cannot reach or log in to any server: check its auth-pass"
     if primary["role-reported"] != "master":
         return "takes a replica for the primary"
-    has_unannounced = int(primary["num-slaves"]) > len(replicas)
-    if not (has_unannounced or any(one["slave-priority"] != "0" for one in reachable)):
+    unannounced = max(int(primary["num-slaves"]) - len(replicas), 0)
+    if not (unannounced or any(one["slave-priority"] != "0" for one in reachable)):
         return "has no replica to promote: none is reachable, synced and of a priority above 0"
+    if len(reachable) + unannounced < voters:
+        return f"does not reach all {voters} replicas, which min-sync-replicas needs to elect one"
     return ""
 
 

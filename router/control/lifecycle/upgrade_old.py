@@ -263,7 +263,7 @@ class Upgrade:
                 f"an upgrade needs {needed >> 20} MB of free memory; restart the server instead"
             )
 
-    async def _run(self, grace_seconds: float, shards: int) -> None:
+    async def _run(self, grace_seconds: float, shards: int = 0) -> None:
         successor: Successor | None = None
         try:
             async with self._scheduler.run(Operation.UPGRADE):

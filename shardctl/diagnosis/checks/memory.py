@@ -48,6 +48,9 @@ def memory(reading: Reading) -> Iterator[Finding]:
             MAXMEMORY_PERCENT.level(percent),
         )
     elif limit and used >= limit * NEARLY_FULL and "errorstat_OOM" in reading.info:
+        evicts = policy.startswith("allkeys") and reading.count("evicted_keys")
+        if evicts and used < limit / NEARLY_FULL:
+            return  # eviction keeps the limit, so the errors are from an earlier policy
         earlier = reading.trend.earlier if reading.trend else {}
         is_recent = earlier.get("errorstat_OOM") != reading.info["errorstat_OOM"]
         yield wrong(

@@ -68,10 +68,14 @@ def processes(reading: Reading) -> Iterator[Finding]:
         name = process_name(one)
         kind = "shard" if one["kind"] == "shard" else "worker"
         if one["state"] == "stuck":
+            loses_data = kind == "shard" and not reading.count("aof_enabled")
             yield wrong(
                 f"{name} (pid {one['pid']}) is not responding and uses no CPU.",
-                "It is stopped or blocked on disk I/O. Kill it to trigger a restart, or set "
-                f"{kind}-stuck-timeout to do so automatically.",
+                f"It is stopped or blocked on disk I/O. Try 'kill -CONT {one['pid']}', and check "
+                f"the disk. Otherwise kill it to trigger a restart, or set {kind}-stuck-timeout to "
+                "do so automatically."
+                + " Without the AOF, that loses its writes since the last snapshot."
+                * loses_data,
             )
         elif one["state"] == "down" and not (one["pid"] and reading.count("loading_total_bytes")):
             yield wrong(

@@ -227,6 +227,20 @@ def test_a_lower_maxmemory_is_advised_only_if_data_holds_the_memory(holder):
     assert ("maxmemory" in found.remedy) == (holder == "used_memory")
 
 
+@pytest.mark.parametrize(("used", "is_reported"), [(1000, False), (2000, True)])
+def test_old_oom_errors_are_no_finding_once_eviction_keeps_the_limit(used, is_reported):
+    figures = f"used_memory:{used} maxmemory:1000 errorstat_OOM:count=3 evicted_keys:9"
+    found = findings(figures=figures, maxmemory_policy="allkeys-lru")
+    assert ("nothing to evict" in str(found)) == is_reported
+
+
+@pytest.mark.parametrize("has_aof", [0, 1])
+def test_the_advice_to_kill_a_stuck_shard_names_what_it_loses(has_aof):
+    found = findings(info(state="stuck"), figures=f"aof_enabled:{has_aof}")
+    (remedy,) = (one.remedy for one in found if one.name == "processes")
+    assert ("loses its writes" in remedy) != has_aof
+
+
 def test_nothing_passes_on_a_server_that_cannot_be_read():
     diagnosis = diagnose(Reading.refused(NOW, "NOAUTH"))
     assert (diagnosis.findings, list(diagnosis.unchecked)) == ([], [one.name for one in CHECKS])
