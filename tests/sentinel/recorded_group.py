@@ -88,12 +88,13 @@ class Group(Fleet):
         return int(line.partition("pid=")[2].partition(",")[0])
 
     @contextlib.contextmanager
-    def writing(self):
+    def writing(self, writers=("a", "b", "c", "d", "ab")):
         """During the `with` block, keep sending single-shard and cross-shard writes.
 
+        Each letter of a writer's name is a key that it writes.
         On exit, check that the primary has every acknowledged write.
         """
-        acknowledged, stop = {name: set() for name in ("a", "b", "c", "d", "ab")}, threading.Event()
+        acknowledged, stop = {name: set() for name in writers}, threading.Event()
 
         def write(name):
             number = 0

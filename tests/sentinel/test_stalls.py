@@ -104,11 +104,21 @@ def test_the_history_outlasts_the_replicator(group, number):
 def test_after_a_shard_crash_a_replica_takes_over_without_a_full_sync(group, shard):
     primary = group.primary()
     syncs = [one.log(100_000).count("Full resync from") for one in group.servers]
-    with group.writing():
+    with group.writing("abcd"):  # an interrupted cross-shard transaction would need a full sync
         os.kill(group.pid_of(primary, f"shard{shard}"), signal.SIGKILL)
         replaced(group, primary)
     for one, before in zip(group.servers, syncs, strict=True):
         assert one.log(100_000).count("Full resync from") == before + (one is primary)
+
+
+@pytest.mark.parametrize("shard", ["shard0", "shard1"])
+def test_a_shard_crash_among_transactions_loses_nothing(group, shard):
+    primary = group.primary()
+    history = info(primary)["master_replid"]
+    with group.writing():
+        os.kill(group.pid_of(primary, shard), signal.SIGKILL)
+        group.until(lambda: info(primary)["master_replid"] != history)
+    group.until(lambda: len({one.ask("DEBUG DIGEST") for one in group.servers}) == 1)
 
 
 def test_an_endless_script_loses_no_write_of_another_shard(group):
