@@ -151,6 +151,7 @@ def test_the_age_follows_lost_objects_until_a_snapshot_replaces_them(
     call(server, "SET", "a", 1)
     with following(server.port, archive, tmp_path):
         covered_second(archive)
+        until(lambda: int(info(server)["backup_age_seconds"]) <= 2)
         with monkeypatch.context() as patch:
             patch.setattr(receiver.Receiver, "_write_snapshot", lambda *_: None)
             next(archive.glob("snapshot-*")).unlink()
