@@ -128,24 +128,16 @@ def fail_over_and_back(run: Round) -> None:
 
 @operation
 def resize(run: Round) -> None:
-    for words in ("add", 2), ("remove",), ("remove",):
-        if not ctl(run.primary, "shards", *words, if_it_fits=True):
-            with run.crowd.outage():
-                ctl(run.primary, "shards", *words, "--restart", "--yes")
+    ctl(run.primary, "shards", "add", 2)
+    for _ in range(2):
+        ctl(run.primary, "shards", "remove", run.primary.report("SHARDS")["shards"] - 1)
 
 
 @operation
 def move_and_rebalance(run: Round) -> None:
     first, shards = run.random.randrange(12_000), run.primary.report("SHARDS")["shards"]
-    ctl(
-        run.primary,
-        "move",
-        f"{first}-{first + 4000}",
-        "--to",
-        run.random.randrange(shards),
-        if_it_fits=True,
-    )
-    ctl(run.primary, "rebalance", "--yes", if_it_fits=True)
+    ctl(run.primary, "move", f"{first}-{first + 4000}", "--to", run.random.randrange(shards))
+    ctl(run.primary, "rebalance", "--yes")
 
 
 @operation

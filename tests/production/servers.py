@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -66,23 +65,16 @@ def production(name: str, **settings: object) -> Iterator[Production]:
         node.kill()
 
 
-def ctl(node: Production | None, *words: object, if_it_fits: bool = False) -> bool:
+def ctl(node: Production | None, *words: object) -> None:
     """Run shardctl with the arguments `words` against `node`, and assert that it succeeds.
 
-    `node` is None for commands that only work on files. With `if_it_fits`, a plan may be refused
-    beforehand for lack of memory, which is printed. Return whether the command ran.
+    `node` is None for commands that only work on files.
     """
     command = shardctl.command(node, *words)
     done = subprocess.run(
         command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False
     )
-    output = done.stdout + done.stderr
-    refusal = re.search(r"not enough free memory: .*? missing", output)
-    if if_it_fits and done.returncode and refusal and "stopped at slot" not in output:
-        print(f"[{words[0]} refused: {refusal[0]}] ", end="")
-        return False
-    assert done.returncode == 0, f"shardctl {words}: {output}"
-    return True
+    assert done.returncode == 0, f"shardctl {words}: {done.stdout}{done.stderr}"
 
 
 def await_replication(primary: Production, replica: Production) -> None:

@@ -108,6 +108,6 @@ def _settle(primary):
     Doing this after each round of the soak test makes the rounds' measurements comparable.
     """
     primary.configure("appendonly", "no")
-    ctl(primary, "rebalance", "--by", "memory", "--yes", if_it_fits=True)
+    ctl(primary, "rebalance", "--by", "memory", "--yes")
     primary.await_fields("persistence", rdb_bgsave_in_progress=0, aof_rewrite_in_progress=0)
     primary.insist("MEMORY", "PURGE")
