@@ -12,9 +12,7 @@ cimport cython
 from libc.stdint cimport intptr_t, uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport calloc, free
 
-from shards.keyspace.entry cimport (
-    TYPE_STRING, Entry, entry_encoding, entry_key, entry_pointer, entry_type,
-)
+from shards.keyspace.entry cimport Entry, entry_encoding, entry_key, entry_pointer, entry_type
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.store cimport Store, store_entry_footprint, store_find, store_walk
 from shards.memory.allocation cimport malloc_usable_size, page_bytes
@@ -22,10 +20,7 @@ from shards.modules.json.node cimport TAG_LONG_TEXT, TAG_NODE, Node, node_values
 from shards.modules.json.tree cimport Tree
 from shards.types.dict cimport SEGMENT_BUCKETS, Block, Dict, DictItem, dict_place, dict_visit
 from shards.types.idtree cimport IdNode, IdTree, idnode_entries
-from shards.types.kinds cimport (
-    ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_QUICKLIST,
-    ENCODING_SKIPLIST, ENCODING_STREAM,
-)
+from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
 from shards.types.quicklist cimport Quicklist, QuicklistNode
 from shards.types.scoretree cimport Page, Zset
 from shards.types.stream cimport Group, NamePlace, Stream, names_next
@@ -140,11 +135,6 @@ cdef void pin_json(Pages *pages, const Node *node) noexcept:
             pin_json(pages, <const Node *>pointer_of(value))
         elif value >> 48 == TAG_LONG_TEXT:
             pin(pages, pointer_of(value))
-
-
-cdef inline bint is_pinned(const Entry *entry) noexcept:
-    return entry_type(entry) != TYPE_STRING and entry_encoding(entry) not in (
-        ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_INTSET)
 
 
 @cython.final

@@ -14,12 +14,10 @@ from shards.keyspace.store cimport (
     Database, Store, store_entry_footprint, store_find, store_value_length, store_walk,
 )
 from shards.keyspace.table cimport table_size
+from shards.migration.pinning cimport is_pinned
 from shards.types.dict cimport Dict, DictItem, dict_scan
 from shards.types.idtree cimport IdCursor, idcursor_entry, idcursor_next, idtree_seek_first
-from shards.types.kinds cimport (
-    ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_QUICKLIST,
-    ENCODING_SKIPLIST, ENCODING_STREAM,
-)
+from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
 from shards.types.listpack cimport Listpack
 from shards.types.quicklist cimport Quicklist, QuicklistNode
 from shards.types.scoretree cimport Zset
@@ -117,7 +115,7 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
         element = max(element, <uint64_t>length)
         if type == TYPE_STRING:
             continue
-        if entry_encoding(entry) not in (ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_INTSET):
+        if is_pinned(entry):
             pinned += size
         if type == TYPE_HASH or core_type(type) == NULL:
             documents += size
