@@ -230,8 +230,7 @@ async def shardis_upgrade(
                 return
             if plan.refusal:
                 raise CommandError(bytes_of(f"ERR {plan.refusal}"))
-            if not call.in_exec:
-                await placement.prepare(count)
+            await placement.prepare(count)
         case _:
             raise CommandError(SYNTAX)
     upgrade.begin(grace, count)

@@ -7,7 +7,6 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport RunHeader, TransactionHeader
-from protocol.part_times cimport executed_ns
 from router.worker.dispatch.batches cimport Batches
 from router.worker.dispatch.bundler cimport Member
 from router.worker.dispatch.keyless cimport Item, Plan, Slice
