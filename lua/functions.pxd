@@ -6,6 +6,7 @@ told of every change.
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
+from lua.backoff cimport Backoff
 from lua.interpreter cimport Caller, Interpreter, Registrar
 from protocol.buffer cimport Buffer
 from protocol.table cimport NativeTable
@@ -19,7 +20,7 @@ cdef class Function:
     cdef int reference
     cdef bytes library                  # its name
     cdef bint is_suspect                # a discarded run may have changed its library's variables
-    cdef uint32_t elsewhere             # as in lua.scripts.Script
+    cdef Backoff backoff
 
 cdef class Functions(Registrar):
     cdef NativeTable table

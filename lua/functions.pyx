@@ -10,15 +10,13 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from lua.declared cimport flags_of_run
 from lua.fingerprint cimport fingerprint
+from lua.backoff cimport note_attempt, skip_attempt
 from lua.interpreter cimport RUN_ENDED, Caller, Interpreter, Registrar
 from protocol.buffer cimport Buffer
 from protocol.native cimport unlikely
 from protocol.numbers cimport parse_int64
 from protocol.table cimport NativeTable
 from shards.lane.handler cimport Arg
-
-cdef enum:
-    CALLS_ELSEWHERE = 63        # as in lua/scripts
 
 cdef bytes NOT_FOUND = b"ERR Function not found"
 cdef bytes BAD_COUNT = b"ERR Bad number of keys provided"
@@ -273,8 +271,7 @@ cdef class Functions(Registrar):
         flags = flags_of_run(
             function.flags, read_only, self.cluster, self.is_full, self.caller.refused_writes,
             self.caller.refused_data)
-        if unlikely(function.elsewhere) and self.may_move:
-            function.elsewhere -= 1
+        if self.may_move and unlikely(skip_attempt(&function.backoff)):
             return RUN_ENDED
         if unlikely(function.is_suspect):
             reset_variables(self, self.libraries[function.library])
@@ -284,6 +281,6 @@ cdef class Functions(Registrar):
         )
         if unlikely(result == RUN_ENDED):
             self.discard_run(name)
-            if self.may_move and self.caller.stop_error is None:
-                function.elsewhere = CALLS_ELSEWHERE
+        if self.may_move and self.caller.stop_error is None:
+            note_attempt(&function.backoff, result == RUN_ENDED)
         return result

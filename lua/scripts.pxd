@@ -2,6 +2,7 @@
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
+from lua.backoff cimport Backoff
 from lua.interpreter cimport Caller, Interpreter
 from protocol.buffer cimport Buffer
 from protocol.table cimport NativeTable
@@ -17,7 +18,7 @@ cdef class Script:
     cdef readonly bytes text
     cdef readonly uint32_t flags        # lua.flags.ScriptFlags
     cdef int function
-    cdef uint32_t elsewhere             # so many of its next calls are not tried here
+    cdef Backoff backoff
     cdef uint64_t used_at               # Scripts.uses at its last use
 
 cdef class Scripts:
@@ -33,7 +34,7 @@ cdef class Scripts:
     cdef public uint64_t evicted
     cdef readonly size_t text_bytes
     cdef public bint cluster            # no-cluster scripts are refused
-    # A script that its caller ends is run elsewhere, and so are its next calls: RUN_ENDED.
+    # A script that its caller ends is run elsewhere, and maybe its next calls: RUN_ENDED.
     cdef public bint may_move
     cdef public bint is_full            # memory is above maxmemory: some are refused
 

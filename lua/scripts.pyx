@@ -15,6 +15,7 @@ from actors.ipc.page cimport atomic_add
 from actors.ipc.rounds cimport Rounds
 from actors.ipc.script_removals cimport script_removals
 from lua.declared cimport flags_of_run
+from lua.backoff cimport note_attempt, skip_attempt
 from lua.interpreter cimport RUN_ENDED, Caller, Interpreter
 from lua.machine cimport SCRIPT_CROSS_SLOT, SCRIPT_EVAL, SCRIPT_READ_ONLY
 from protocol.buffer cimport Buffer
@@ -26,7 +27,6 @@ from shards.lane.handler cimport Arg
 cdef enum:
     DIGEST_BYTES = 40
     SCRIPT_BYTES = 420          # of a Script, its digest, and its places in two dictionaries
-    CALLS_ELSEWHERE = 63        # of a script that has needed other shards, before it is tried again
     RECENT_BITS = 6
     EVICTABLE_MAX = 500         # as in Redis 7.4
 
@@ -210,13 +210,12 @@ cdef class Scripts:
             flags |= flags_of_run(
                 script.flags, how & EVALUATE_READ_ONLY != 0, self.cluster, self.is_full,
                 self.caller.refused_writes, self.caller.refused_data)
-        if unlikely(script.elsewhere) and self.may_move:
-            script.elsewhere -= 1
+        if self.may_move and unlikely(skip_attempt(&script.backoff)):
             return RUN_ENDED
         result = self.interpreter.run(
             script.function, PyBytes_AS_STRING(script.digest), flags, args + 3, <uint32_t>keys,
             args + 3 + keys, argc - 3 - <uint32_t>keys, resp, out,
         )
-        if unlikely(result == RUN_ENDED) and self.may_move and self.caller.stop_error is None:
-            script.elsewhere = CALLS_ELSEWHERE
+        if self.may_move and self.caller.stop_error is None:
+            note_attempt(&script.backoff, result == RUN_ENDED)
         return result
