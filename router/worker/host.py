@@ -47,7 +47,7 @@ from sessions.host.clients import ClientControl, Readmit
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 from sessions.stats.disconnections import close_for_output
-from shards.modules.timeseries.query_commands import is_small_with_latest
+from shards.modules.timeseries.query_commands import LONG_IF, is_small_with_latest
 from shards.series_tables.links import needs_plan
 
 INTERPRETER_BYTES_MAX = 1 << 30
@@ -110,7 +110,10 @@ class Host(Barriers):
         self.transactions = TransactionContext(self, self.shard_client, table, self._copy_bytes_max)
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
-        self.script_homes = self.scripts.homes
+        self.script_homes = self.scripts.homes.templates
+        self._linkable = frozenset(
+            one.id for one in self.table.by_id if F.LINKED in one.flags or one.name in LONG_IF
+        )
         self.pipeline_waits = 0  # commands that awaited earlier ones on another shard
         self.confinement = Confinement(table, self.scripts.find)
         self.declarations = Declarations(self, self.scripts)
@@ -312,7 +315,7 @@ class Host(Barriers):
 
         Such a command is a *barrier*: the client's next command waits until it has finished.
         """
-        if self._is_linked(command, args):
+        if command.id in self._linkable and self._is_linked(command, args):
             if not self.linked_appends.take(session, command, args):
                 self.run_alone(session, command, args)
             return

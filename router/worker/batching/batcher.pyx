@@ -20,7 +20,6 @@ from protocol.strategies import PerKey, Stepwise
 from protocol.value_use import value_rules
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import DENSE
-from router.worker.scripts.homes import learn_home
 from shards.arguments.timeouts import timeout_index
 
 cimport cython
@@ -54,7 +53,6 @@ cdef enum:
     COPIED_BYTES_MAX = 8 << 10  # per command; with more, pipelines join in shorter stretches
     SHARED_BYTES_MAX = 128 << 10    # allowed anyway for scripts, whose next calls may share them
     REVIEW_EVERY = 17           # batches with undeclared keys
-    HOMES_EVERY = 7             # likewise; see router/worker/scripts/homes.py
 
 cdef enum Handling:             # of a command that needs more than one shard
     IGNORED = 0
@@ -371,10 +369,12 @@ cdef class Batcher:
                 or queued.flags & (FLAG_WRITE | FLAG_SCRIPT | FLAG_PUBSUB) != FLAG_WRITE):
             return False
         if member.is_exec:
-            return member.watches_are_in_place() and member.take_exec()
+            return (member.watches_are_in_place() and member.take_exec()
+                    and not self._is_sampled(member))
         if self.handling[member.id] != BATCHED and not self.dispatcher.coordinator.orders_events:
             return False
-        if not member.take_command() or member.name is None or (skips and skips(member.name)):
+        if (not member.take_command() or member.name is None or self._is_sampled(member)
+                or (skips and skips(member.name))):
             return False
         if session.running_bytes == 0 and not member.has_scripts:   # a shard gave it back
             return False
@@ -384,6 +384,19 @@ cdef class Batcher:
         if not session.tracking:    # invalidations must follow the reply that caused them
             member.take_pipeline(self.lookahead, skips)
         return not member.has_scripts or len(member.commands) > 1 or not self._avoids_copy(member)
+
+    cdef bint _is_sampled(self, Member member) except -1:
+        """Whether it should run in the worker, to show the keys of a script without KEYS."""
+        cdef Command command
+        cdef set names = None
+        if member.has_shard or not member.has_scripts:
+            return False
+        for command in member.commands:
+            if command.script is not None and not command.header.key_offset:
+                names = names or set()
+                names.add(command.script)
+        return names is not None and any(
+            [self.host.scripts.homes.should_sample(name) for name in names])
 
     cdef bint _avoids_copy(self, Member member) except -1:
         """Whether a script should run in the worker. Concurrent ones share their copies instead."""
@@ -666,11 +679,6 @@ cdef class Batcher:
             self.sampler.prefixes.note_script(
                 list(member.keys), batch.undeclared,
                 1 if self.sampler.interval == DENSE else REVIEW_EVERY)
-        if self.with_undeclared % HOMES_EVERY == 1 and not any(
-                [(<Member>one).is_exec or (<Member>one).keys for one in batch.members]):
-            calls = [split_command((<Command>command).raw)
-                     for one in batch.members for command in (<Member>one).commands]
-            learn_home(self.host.script_homes, calls, batch.undeclared)
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.
             member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)

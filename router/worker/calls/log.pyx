@@ -97,6 +97,10 @@ cdef class CallLog:
     def length(self):
         return len(self.calls)
 
+    def keys(self):
+        """The keys that scripts have used, until one needed the whole server. O(keys)"""
+        return frozenset(self.found)
+
     def nanoseconds(self, Py_ssize_t start):
         """The execution time of the calls from this index on."""
         return sum([(<Call>call).nanoseconds for call in self.calls[start:]])

@@ -24,7 +24,8 @@ from router.worker.dispatch.bundler cimport may_follow
 from router.worker.dispatch.flushing cimport limit_round
 from router.worker.dispatch.rerouting cimport in_backoff
 from router.worker.dispatch.routing cimport (
-    ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless, waits_to_publish,
+    ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless, script_home,
+    waits_to_publish,
 )
 from router.worker.dispatch.shard_set cimport ShardSet, shard_add, shard_after
 from router.worker.dispatch.short_ttls cimport needs_own_time
@@ -83,6 +84,10 @@ cdef int queue_command(WorkerState worker, Session session, const CommandSpec *s
             if refuse_if_unavailable(worker, session, spec.id, shard, False):
                 return HOLD
             queue.note_shard(shard)
+        elif shard == KEYLESS and spec.flags & FLAG_SCRIPT:
+            shard = script_home(worker, raw)
+            if shard >= 0:
+                queue.note_shard(shard)
     elif spec.strategy in (CROSS_FAN_OUT, CROSS_LOCAL) and worker.gate is None:
         queue.note_shard(MANY_SHARDS)   # the coordinator plans it
     else:

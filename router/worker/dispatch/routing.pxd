@@ -16,6 +16,7 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
                    size_t length, CommandHeader *header) noexcept
 cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpec *spec,
                            const char *raw) noexcept
+cdef int32_t script_home(WorkerState worker, const char *raw) noexcept
 cdef bint waits_to_publish(WorkerState worker, Session session, int32_t shard,
                            uint32_t flags) except -1
 cdef bint refuse_if_unavailable(WorkerState worker, Session session, uint16_t id, int32_t shard,

@@ -157,14 +157,14 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
 
     It must follow the client's earlier commands, whose effects a subscriber may read at once. So it
     goes to their shard. If they are on several, it waits (-1) unless it `may_publish_early`.
-    A script also waits if its keys are probably on another shard.
+    A script with a `script_home` goes there instead, as if it had declared its keys.
     """
     cdef bint publishes = spec != NULL and is_message(spec)
-    cdef int32_t shard = shard_in_flight(worker, session)
     cdef int32_t home = -1 if spec == NULL or publishes else script_home(worker, raw)
     if home >= 0:
         session.gathers_scripts = False     # a batch would have to discover its keys
-        return home if shard == home or shard == NOTHING_IN_FLIGHT else count_wait(worker)
+        return home
+    cdef int32_t shard = shard_in_flight(worker, session)
     if shard == NOTHING_IN_FLIGHT:
         shard = idle_shard(worker, session, raw if publishes else NULL)
     else:

@@ -1,55 +1,95 @@
 """Learns where a script without KEYS finds its keys, so that its calls can go to their shard.
 
-Such a script usually builds its key names from ARGV. After it has run across shards with all its
-keys in one slot, one of those keys is kept as a *template*: its constant parts, and the positions
-of the arguments that the other parts came from. The dispatcher (dispatch/routing.pyx) fills in
-the template for each later call.
+Such a script usually builds its key names from ARGV. Some of the calls that a shard returns are
+*sampled*: they run in the worker, outside any batch, which shows exactly which keys they use. One
+key becomes a *template*: its constant parts, and the positions of the arguments that the other
+parts came from. If the template predicts the slot of all keys in the next sample, the dispatcher
+(dispatch/routing.pyx) fills it in for each later call.
 
-A template is only a hint. If it is wrong, the shard returns the script, and it is learned anew.
+A template is only a hint. If it is wrong, the shard returns the script.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Final
 
 from protocol.slots import key_slot
 
 FIRST_ARGUMENT: Final = 3
 SCRIPTS_MAX: Final = 512
-"""With more scripts than this, all templates are forgotten."""
+"""With more scripts than this, the one that was least recently returned is forgotten."""
 KEY_BYTES_MAX: Final = 512
 ARGUMENTS_MAX: Final = 32
 """Only this many arguments are searched for in a key."""
+FIRST_SAMPLES: Final = 8
+SAMPLE_EVERY: Final = 127
+"""A script's first FIRST_SAMPLES returned calls are sampled, and then one in this many."""
 
 Template = tuple[bytes | int, ...]
 
 
-def learn_home(
-    homes: dict[int, Template], calls: list[list[bytes]], keys: Collection[bytes]
-) -> None:
-    """Note that these script calls have together used `keys`. `homes` is keyed by hash(args[1]).
+@dataclass(slots=True)
+class Samples:
+    calls: int = 0
+    taken: int = 0
+    is_due: bool = False
+    candidate: Template | None = None
 
-    Only calls of one script without KEYS count. Its template must explain the slots of all keys.
-    """
-    first = calls[0]
-    if len(first) < FIRST_ARGUMENT or any(
-        args[1:3] != [first[1], b"0"] or len(args) != len(first) for args in calls
-    ):
-        return
-    homes.pop(hash(first[1]), None)
-    slots = set(map(key_slot, keys))
-    if not 0 < len(slots) <= len(calls):
-        return
-    key = next(iter(keys))[:KEY_BYTES_MAX]
-    # The key probably belongs to the call that has the most bytes in common with it.
-    searched = slice(FIRST_ARGUMENT, FIRST_ARGUMENT + ARGUMENTS_MAX)
-    user = max(calls, key=lambda args: sum(len(arg) for arg in args[searched] if arg in key))
-    template = template_of(key, user)
-    if slots <= {key_slot(key_from(template, args)) for args in calls}:
-        if len(homes) >= SCRIPTS_MAX:
-            homes.clear()
-        homes[hash(first[1])] = template
+
+class Homes:
+    """The templates of one worker. A script is named by its text, digest or function name."""
+
+    def __init__(self) -> None:
+        self.templates: dict[int, Template] = {}  # the confirmed ones, by the hash of the name
+        self._samples: dict[int, Samples] = {}
+
+    def should_sample(self, name: bytes) -> bool:
+        """Count a call that no single shard could run, and return whether to run it unbatched.
+
+        The very first call is never sampled, because a generated script does not come again.
+        """
+        samples = self._samples.pop(hash(name), None) or Samples()
+        self._samples[hash(name)] = samples
+        if len(self._samples) > SCRIPTS_MAX:
+            oldest = next(iter(self._samples))
+            del self._samples[oldest]
+            self.templates.pop(oldest, None)
+        samples.calls += 1
+        interval = 1 if samples.taken < FIRST_SAMPLES else SAMPLE_EVERY
+        is_sampled = samples.calls > 1 and samples.calls % interval == 0
+        samples.is_due |= is_sampled
+        return is_sampled
+
+    def awaits_sample(self, name: bytes) -> bool:
+        samples = self._samples.get(hash(name))
+        return samples is not None and samples.is_due
+
+    def learn(self, calls: list[list[bytes]], keys: Collection[bytes]) -> None:
+        """Note that these calls of one script have together used `keys`."""
+        name = hash(calls[0][1])
+        if (samples := self._samples.get(name)) is None:
+            return
+        samples.taken += 1
+        samples.is_due = False
+        if not keys:
+            return
+        if samples.candidate is not None and _predicts(samples.candidate, calls, keys):
+            self.templates[name] = samples.candidate
+            return
+        self.templates.pop(name, None)
+        key = min(keys, key=len)[:KEY_BYTES_MAX]
+        # The key probably belongs to the call that has the most bytes in common with it.
+        searched = slice(FIRST_ARGUMENT, FIRST_ARGUMENT + ARGUMENTS_MAX)
+        user = max(calls, key=lambda args: sum(len(arg) for arg in args[searched] if arg in key))
+        samples.candidate = template_of(key, user)
+
+
+def _predicts(template: Template, calls: list[list[bytes]], keys: Collection[bytes]) -> bool:
+    last = max((part for part in template if isinstance(part, int)), default=0)
+    slots = {key_slot(key_from(template, args)) for args in calls if last < len(args)}
+    return slots.issuperset(map(key_slot, keys))
 
 
 def key_from(template: Template, args: list[bytes]) -> bytes:

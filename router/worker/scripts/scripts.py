@@ -30,7 +30,7 @@ from router.worker.calls.guesses import Ungroup
 from router.worker.calls.log import CallLog
 from router.worker.scripts.attempt import Attempt, begin_script
 from router.worker.scripts.followers import peek_followers, skip_followers
-from router.worker.scripts.homes import Template, learn_home
+from router.worker.scripts.homes import Homes
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
 from router.worker.transactions.needs import LockConflict, Needs, ScriptStopped
@@ -98,7 +98,7 @@ class ScriptHost:
         self.idle: list[HostedScripts] = []
         self.places = asyncio.Semaphore(INTERPRETERS_MAX)
         self.profiles: OrderedDict[int, Profile] = OrderedDict()
-        self.homes: dict[int, Template] = {}  # of scripts without KEYS
+        self.homes = Homes()
         self.interpreters: list[HostedScripts] = []  # all of them, idle or not
         self.refused_writes: bytes | None = None  # the error for writes while they are refused
         self.refused_data: bytes | None = None
@@ -218,8 +218,6 @@ class ScriptHost:
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
             profile.needs_server = log.needs_server
             profile.round_trips = shards.transaction.round_trips
-            if not log.needs_server:
-                learn_home(self.homes, group, needs.keys)
             log.report()
             return replies
 
@@ -274,13 +272,14 @@ class ScriptHost:
         scripts.calls_all = bool(shards.settings.get("disable-deny-scripts", False))
         scripts.refused_writes = self.refused_writes
         scripts.refused_data = self.refused_data
+        calls, earlier_keys = group, log.keys() if self.homes.awaits_sample(script) else None
         try:
             if command.script is ScriptBy.FUNCTION:
                 scripts.require_library(source, group[0][1])
                 shards.on_abort.append(partial(scripts.functions.discard_run, group[0][1]))
             else:
-                group = [[args[0], source, *args[2:]] for args in group]
-            return Attempt(shards, log, scripts).run(command, group, profile.habits)
+                calls = [[args[0], source, *args[2:]] for args in group]
+            replies = Attempt(shards, log, scripts).run(command, calls, profile.habits)
         except ScriptStopped as stopped:
             shards.runaways = shards.runaways or Runaways()
             stopped.reply = shards.runaways.note_stop(script, limit_ms, stopped.reply)
@@ -293,6 +292,9 @@ class ScriptHost:
             if scripts.allocated > IDLE_BYTES_MAX:
                 scripts.flush()
             self.idle.append(scripts)
+        if earlier_keys is not None:
+            self.homes.learn(group, log.keys() - earlier_keys)
+        return replies
 
     async def find(self, digest: bytes) -> tuple[bytes | None, set[int]]:
         """Look up a script by SHA1, and return (its source, the shards that have it cached).
