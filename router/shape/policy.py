@@ -146,7 +146,7 @@ def _veto(forecast: Forecast, shards: int) -> Advice:
     """Return advice to stay at one shard, with the reason why `shards` would not help."""
     if _is_dependent(forecast, shards):
         share = _percent(forecast.share(Kind.DEPENDENT, shards))
-        outlook = "It splits if scripts declare their keys and hash tags keep related keys together"
+        outlook = "It splits if hash tags keep related keys together"
         return Advice(1, f"{share} of requests would depend on other shards", outlook)
     if forecast.hottest_share * SPEEDUP_MIN < 1 and forecast.overhead(shards):
         share = _percent(forecast.share(Kind.EXEC, shards) + forecast.share(Kind.SPLIT, shards))

@@ -33,7 +33,7 @@ class Request(NamedTuple):
     weight: int = 1
     """The number of actual requests that this sampled request represents."""
     everywhere: bool = False
-    """Whether the request may need any shard, as DBSIZE or a script without KEYS does."""
+    """Whether the request may need any shard, as DBSIZE does."""
 
 
 @dataclass(frozen=True, slots=True)

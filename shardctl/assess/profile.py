@@ -56,7 +56,6 @@ class Draft:
     count: int = 0
     microseconds: float = REQUEST_US
     has_patterns: bool = False  # SORT BY or GET, whose keys can be anywhere
-    lacks_keys: bool = False  # a script without KEYS
 
     def add(self, command: Command, line: Line) -> None:
         arguments = line.arguments()
@@ -65,7 +64,6 @@ class Draft:
         self.count += 1
         self.microseconds += COMMAND_US + KEY_US * len(keys) + SCRIPT_US * _is_script(command)
         self.use(keys)
-        self.lacks_keys |= _is_script(command) and not keys
         if any(spec.first == 0 for spec in command.keys):  # patterns name keys, as in SORT
             self.has_patterns |= any(b"*" in word for word in arguments[2:])
 
@@ -76,8 +74,7 @@ class Draft:
 
     def request(self, weight: int) -> Request:
         used = self.commands.values()
-        is_unrouted = self.has_patterns or (self.lacks_keys and bool(self.keys))
-        everywhere = is_unrouted or needs_every_shard(used)
+        everywhere = self.has_patterns or needs_every_shard(used)
         kind = kind_of(used, is_exec=self.is_exec)
         return Request(kind, tuple(self.keys), self.count, self.microseconds, weight, everywhere)
 

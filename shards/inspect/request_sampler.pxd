@@ -36,7 +36,6 @@ cdef class RequestSampler:
     cdef uint32_t weight
     cdef uint32_t commands
     cdef uint64_t ticks
-    cdef bint lacks_keys                # it has a script that declares no keys
     cdef const char *exec_next          # where the next command of its EXEC starts; NULL: no EXEC
     cdef const uint64_t *clock          # the total ticks of its latest outermost command's type
     cdef uint64_t clock_before          # their value before that command

@@ -20,7 +20,6 @@ cdef enum:
     KEY_BYTES_MAX = 256         # longer names are truncated
 
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL
-cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 
 
 @cython.final
@@ -42,7 +41,7 @@ cdef class RequestSampler:
     def take(self):
         """Return the new requests.
 
-        Each is (command IDs, is an EXEC, commands, microseconds, weight, keys, lacks KEYS).
+        Each is (command IDs, is an EXEC, commands, microseconds, weight, keys).
         """
         requests, self.requests = self.requests, []
         return requests
@@ -81,9 +80,6 @@ cdef class RequestSampler:
                     self.weight = self.until_simple = STRIDE
                 self.keys, self.ids = {}, {}
                 self.commands = self.ticks = 0
-                self.lacks_keys = False
-            if spec.flags & FLAG_SCRIPT and argv.argc > 2 and argv.args[2].length == 1:
-                self.lacks_keys |= argv.args[2].data[0] == c"0"
             self.exec_next = argv.raw + argv.raw_length if in_exec else NULL
             self.clock, self.clock_before = clock, clock[0]
         self.commands += 1
@@ -102,7 +98,7 @@ cdef class RequestSampler:
     cdef int finish(self) except -1:
         self.requests.append((
             list(self.ids), self.exec_next != NULL, self.commands, self.ticks * self.us_per_tick,
-            self.weight, list(self.keys), self.lacks_keys,
+            self.weight, list(self.keys),
         ))
         self.keys = self.ids = None
         self.exec_next = NULL

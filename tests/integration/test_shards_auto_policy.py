@@ -21,7 +21,7 @@ EAGER = "shape-tick-ms=50,shape-saturated-percent=1,shape-light-percent=1"
 ADD = """local id = redis.call('incr', KEYS[1])
 redis.call('hset', 'jobs.mail.' .. id, 'data', 1) return redis.call('lpush', KEYS[2], id)"""
 TAKE = "return redis.call('del', 'jobs.mail.' .. redis.call('rpop', KEYS[1]))"
-WITHOUT_KEYS = "redis.call('get', '{'..ARGV[1]..'}a') return redis.call('incr', '{'..ARGV[1]..'}b')"
+WITHOUT_KEYS = "redis.call('get', '{'..ARGV[1]..'}a') return redis.call('incr', '{'..ARGV[2]..'}b')"
 TRANSFER = "redis.call('decr', KEYS[1]) return redis.call('incr', KEYS[2])"
 
 
@@ -119,14 +119,29 @@ def check_that_learned_rules_are_private(server):
         assert b"groups:bull:=2\r\nshardis_key_groups_hidden:1\r\n" in replies[0]
 
 
+def test_a_script_without_keys_that_uses_one_slot_allows_a_split(own_server, monkeypatch):
+    monkeypatch.setenv("SHARDIS_KNOBS", EAGER + ",shape-gain-percent=0")
+    server, numbers = own_server(shards=0, workers=1), count()
+    with server.client(60) as client:
+
+        def traffic():
+            reads, number = [("GET", f"k:{n}") for n in range(100)], next(numbers)
+            replies = client.pipeline([*reads, ("EVAL", WITHOUT_KEYS, 0, number, number)])
+            assert replies[-1] == b":1\r\n"
+
+        assert run_until(server, traffic, lambda found: found["splits"])["shards"] > 1
+
+
 @pytest.mark.parametrize("warm_up", [0, 30], ids=["new-script", "shard-is-learned"])
-def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypatch, warm_up):
+def test_undeclared_keys_in_two_slots_prevent_a_split_and_undo_one(
+    own_server, monkeypatch, warm_up
+):
     monkeypatch.setenv("SHARDIS_KNOBS", EAGER)
     server = own_server(shards=0, workers=1)
     with server.client(60) as client:
 
         def publish():
-            replies = client.pipeline(("EVAL", WITHOUT_KEYS, 0, number) for number in range(200))
+            replies = client.pipeline(("EVAL", WITHOUT_KEYS, 0, n, n + 1) for n in range(200))
             assert all(reply.startswith(b":") for reply in replies)
 
         found = run_until(server, publish, lambda found: "would depend" in found["reason"])

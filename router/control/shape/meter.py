@@ -111,9 +111,8 @@ class Meter:
             median_us = sorted(us for us, *_ in alike)[len(alike) // 2]
             microseconds = median_us + self._overhead_us * commands
             appends = any(F.LINKED | F.DENYOOM in command.flags for command in used)
-            for _, weight, keys, lacks_keys in alike:
-                spans = everywhere or (lacks_keys and bool(keys))
-                request = Request(kind, tuple(keys), commands, microseconds, weight, spans)
+            for _, weight, keys in alike:
+                request = Request(kind, tuple(keys), commands, microseconds, weight, everywhere)
                 requests.append(_with_links(request) if appends else request)
         return requests
 

@@ -28,16 +28,15 @@ def test_appends_to_a_series_with_a_rule_count_against_a_split(command, key, is_
     for name in "{a}raw", "{a}sum":
         ask(shard, "TS.CREATE", name)
     ask(shard, "TS.CREATERULE", "{a}raw", "{a}sum", "AGGREGATION", "sum", 10)
-    sampled = [([TABLE.table[command].id], False, 1, 0.5, 31, [key], False)]
+    sampled = [([TABLE.table[command].id], False, 1, 0.5, 31, [key])]
     forecast = Forecast(Sample(Meter(None, TABLE.table)._requests(sampled)), NO_GROUPS)
     assert forecast.share(Kind.DEPENDENT, 4) == is_slow
 
 
 @pytest.mark.parametrize(
-    ("keys", "lacks_keys", "is_slow"),
-    [([b"{a}1", b"{a}2"], True, True), ([b"{a}1", b"{a}2"], False, False), ([], True, False)],
+    ("keys", "share"), [([b"{a}1", b"{a}2"], 0), ([b"a", b"b"], 0.75), ([b"a"], 0), ([], 0)]
 )
-def test_a_script_without_keys_counts_even_if_it_uses_one_slot(keys, lacks_keys, is_slow):
-    sampled = [([TABLE.table["EVALSHA"].id], False, 3, 5.0, 1, keys, lacks_keys)]
+def test_a_script_is_judged_by_the_keys_that_it_uses(keys, share):
+    sampled = [([TABLE.table["EVALSHA"].id], False, 3, 5.0, 1, keys)]
     forecast = Forecast(Sample(Meter(None, TABLE.table)._requests(sampled)), NO_GROUPS)
-    assert forecast.share(Kind.DEPENDENT, 4) == is_slow
+    assert forecast.share(Kind.DEPENDENT, 4) == share

@@ -204,9 +204,10 @@ def test_rules_contain_no_ids(name, rules):
     assert not {"4711", "alice", "9f8e"} & set(run(text).output.replace(":", " ").split())
 
 
-@pytest.mark.parametrize(("declared", "splits"), [("1 {c@}", True), ("0 @", False)])
-def test_scripts_without_keys_keep_one_shard(declared, splits):
-    text = capture([f"EVALSHA abc {declared}", "lua INCR {c@}", *["lua GET {c@}:n"] * 3])
+@pytest.mark.parametrize("declared", ["1 {c@}", "0 @"])
+@pytest.mark.parametrize(("other", "splits"), [("{c@}:n", True), ("{d@}:n", False)])
+def test_a_script_is_judged_by_the_keys_that_it_uses(declared, other, splits):
+    text = capture([f"EVALSHA abc {declared}", "lua INCR {c@}", *[f"lua GET {other}"] * 3])
     assert (assess(text, "--cpus=32")["verdict"]["shards"] > 1) == splits
 
 

@@ -34,7 +34,7 @@ class Sampled(Shard):
         self.parts()
         return [
             (" ".join(TABLE.table.by_id[id].name for id in ids), is_exec, count, weight, keys)
-            for ids, is_exec, count, _, weight, keys, _ in self.sampler.take()
+            for ids, is_exec, count, _, weight, keys in self.sampler.take()
         ]
 
 
@@ -45,11 +45,10 @@ def test_a_script_comes_with_its_undeclared_keys():
     ]
 
 
-def test_a_script_that_declares_no_keys_is_marked():
-    shard, script = Sampled(), "return redis.call('incr', 'a')"
-    shard.send(run([["EVAL", script, 0], ["EVAL", script, 1, "a"], ["GET", "end"], ["GET", "end"]]))
-    shard.parts()
-    assert [request[-1] for request in shard.sampler.take()] == [True, False]
+def test_so_does_one_that_declares_none():
+    assert Sampled().sample(run([["EVAL", "return redis.call('incr', 'a')", 0]])) == [
+        ("EVAL INCR", False, 2, 1, [b"a"])
+    ]
 
 
 def test_consecutive_blocks_of_one_client_stay_apart():
