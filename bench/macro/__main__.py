@@ -7,6 +7,8 @@ python -m bench.macro --scenario keys10m     the same over ten million loaded ke
 python -m bench.macro --scenario shapes      CPU time with more workers and shards
 python -m bench.macro --scenario scaling     throughput by CPU count, measured and emulated
 python -m bench.macro --scenario scaling --cpus 8,32 --clients 256 --cases cache --rounds 1
+python -m bench.macro --scenario mixed       a cache beside other requests, emulated, by shape
+python -m bench.macro --scenario busy-saves  BGSAVE of ten million keys beside clients
 python -m bench.macro --scenario snapshots   SAVE and restart with ten million keys
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
@@ -52,9 +54,11 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from bench.macro import (
+    busy_saves,
     full_memory,
     large_sweep,
     machine,
+    mixed,
     overview,
     persistence,
     precision,
@@ -91,7 +95,7 @@ from bench.macro.servers import (
 )
 from bench.macro.targets import BASELINE
 from bench.macro.type_cases import BIG_ZSET, LOGGED, SCRIPTS, SEVERAL_KEYS, TYPES
-from bench.macro.workloads import WORKLOADS, Workload
+from bench.macro.workloads import MIXED, WORKLOADS, Workload
 from scripts import oracles
 
 Measured = TypeVar("Measured", Case, LargeCase, transactions.Rate, Workload)
@@ -123,11 +127,14 @@ PLAIN = {
     "resident": full_memory.resident,
     "eviction": full_memory.eviction,
 }
+OWN_SERVERS = ("scaling", "mixed", "busy-saves")  # these scenarios ignore --rows
 RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> default rounds, seconds per run and pipeline depths.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
     "overview": (6, 0.5, ""),
     "snapshots": (3, 0.0, ""),
+    "mixed": (3, 0.0, ""),
+    "busy-saves": (3, 0.0, ""),
     "scaling": (3, 0.5, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
@@ -269,9 +276,8 @@ def select_cases(chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[
 
 
 def measure(chosen: argparse.Namespace) -> dict[str, Any]:
-    # The scaling sweep chooses its own servers.
-    variants = [] if chosen.scenario == "scaling" else select(chosen)
-    loaded = 10_000_000 if chosen.scenario in ("keys10m", "snapshots") else 0
+    variants = [] if chosen.scenario in OWN_SERVERS else select(chosen)
+    loaded = 10_000_000 if chosen.scenario in ("keys10m", "snapshots", "busy-saves") else 0
     keys = chosen.keys or loaded or (stalls.KEYS if chosen.scenario == "stalls" else 100_000)
     rounds, seconds, depths = SCENARIOS[chosen.scenario]
     if chosen.quick:
@@ -293,7 +299,7 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
     is_partial = (chosen.rows or chosen.cases) and chosen.scenario != "scaling"
     if chosen.publish and (facts["dirty"] or is_partial):
         raise SystemExit("--publish needs a clean Git tree, and all rows and cases.")
-    rows = ", ".join(variant.name for variant in variants) or "by core count"
+    rows = ", ".join(variant.name for variant in variants) or "its own"
     scenarios.say(f"seed {options.seed}; rows: {rows}")
     result: dict[str, Any] = {
         "scenario": chosen.scenario,
@@ -310,6 +316,10 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         cases = select_cases(chosen, scaling.CASES if chosen.cases else scaling.DEFAULT_CASES)
         swept = scaling.sweep(options, cases, chosen.cpus, chosen.clients)
         return {**result, "scaling": swept, "failed": result.get("failed", {}) | swept["failed"]}
+    if chosen.scenario == "mixed":
+        return result | mixed.mixed(options, select_cases(chosen, MIXED))
+    if chosen.scenario == "busy-saves":
+        return result | busy_saves.busy_saves(options)
     if chosen.scenario == "large":
         return result | large_sweep.sweep(variants, options, select_cases(chosen, LARGE_CASES))
     if chosen.scenario == "stalls":

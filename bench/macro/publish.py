@@ -7,16 +7,19 @@ from pathlib import Path
 from typing import Any
 
 from bench.macro import (
+    busy_saves,
     large_sweep,
     overview,
     precision,
     report,
+    report_mixed,
     report_scaling,
     snapshots,
     stalls,
     sweep,
 )
 from bench.macro.report_overview import Overview
+from bench.macro.throughput import table
 
 RESULT = Path("bench/results/overview.json")
 ABSOLUTE = Path("bench/RESULTS.md")
@@ -29,34 +32,42 @@ These are the figures behind the ratios in [Benchmarks](../docs/benchmarks.md), 
 machine, the commit and the method.
 """
 PLOT = Path("docs/scaling.svg")
+CHART = Path("docs/mixed.svg")
+ROUNDS_MIN = 3  # of the figures in the README
 # The saved result is an overview run, plus a section for each of these scenarios (scenario -> its
 # key). Each section can be published separately, and records the commit that it was measured at.
 PARTS = {
     "scaling": "scaling",
+    "mixed": "mixed",
+    "busy-saves": "busy_saves",
     "commands": "sweep",
     "large": "large",
     "snapshots": "snapshots",
     "stalls": "stalls",
 }
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
-HEADLINE = "<!-- headline:begin -->\n", "\n<!-- headline:end -->"
 
 
 def pages(root: Path) -> dict[Path, str]:
     """Return {path: text} for the files that show the benchmark results saved in RESULT.
 
-    These are README.md, the benchmark docs and the plot. Nothing is written.
+    These are README.md, the benchmark docs and the charts. Nothing is written.
     """
-    headline = summary = details = "No results are published for this version. Run `make bench`."
+    summary = details = "No results are published for this version. Run `make bench`."
     texts = {}
     if (root / RESULT).exists():
         result = json.loads((root / RESULT).read_text())
-        summary, details = Overview(result).summary(), report.overview(result)
-        headline = Overview(result).headline()
+        summary, details = _summary(result), report.overview(result)
         texts[root / ABSOLUTE] = f"{ABSOLUTE_HEAD}\n{Overview(result).absolute()}\n"
         if "scaling" in result and (plot := report_scaling.Report(result["scaling"]).svg()):
             texts[root / PLOT] = plot
             details += f"\n\n![Throughput by CPU count]({PLOT.name})"
+        if "mixed" in result:
+            mixed = report_mixed.Report(result["mixed"])
+            texts[root / CHART] = mixed.svg()
+            details += f"\n\n### Mixed traffic\n\n{mixed.markdown()}"
+        if "busy_saves" in result:
+            details += f"\n\n### Saving under load\n\n{busy_saves.markdown(result['busy_saves'])}"
         if "snapshots" in result:
             details += f"\n\n### Saving and restarting\n\n{snapshots.markdown(result['snapshots'])}"
         if "stalls" in result:
@@ -66,14 +77,23 @@ def pages(root: Path) -> dict[Path, str]:
         if "large" in result:
             details += f"\n\n### Slowest large requests\n\n{large_sweep.slowest(result['large'])}"
     for path, block in ((root / "README.md", summary), (root / "docs/benchmarks.md", details)):
-        texts[path] = _replaced(path.read_text(), BEGIN, END, block)
-        if HEADLINE[0] in texts[path]:
-            texts[path] = _replaced(texts[path], *HEADLINE, headline)
+        text = path.read_text()
+        texts[path] = f"{text[: text.index(BEGIN)]}{BEGIN}\n{block}\n{text[text.index(END) :]}"
     return texts
 
 
-def _replaced(text: str, begin: str, end: str, block: str) -> str:
-    return f"{text[: text.index(begin)]}{begin}\n{block}\n{text[text.index(end) :]}"
+def _summary(result: dict[str, Any]) -> str:
+    """Return the README's chart and table, and its sentences on the overview."""
+    parts, rows = [], []
+    if "mixed" in result:
+        parts.append(f"![Throughput of mixed traffic, as a ratio to Redis]({CHART})")
+        rows += report_mixed.Report(result["mixed"]).summary()
+    if "busy_saves" in result:
+        rows += busy_saves.times(result["busy_saves"])
+    if rows:
+        labels = [report_mixed.LABELS[row] for row in report_mixed.HEADLINE]
+        parts.append(table(["Mean (worst)", *labels], rows))
+    return "\n\n".join([*parts, Overview(result).summary()])
 
 
 def _imprecise(result: dict[str, Any]) -> list[str]:
@@ -98,6 +118,8 @@ def publish(result: dict[str, Any], root: Path) -> None:
         raise SystemExit(f"Not published: {', '.join(result['failed'])} failed.")
     if result["machine"]["dirty"]:
         raise SystemExit("Not published: the tree had uncommitted changes.")
+    if part in ("mixed", "busy_saves") and result[part]["rounds"] < ROUNDS_MIN:
+        raise SystemExit(f"Not published: this scenario needs {ROUNDS_MIN} rounds.")
     if noisy := _imprecise(result):
         raise SystemExit(
             f"Not published: the margin of error exceeds {precision.MARGIN_MAX:.0%} for "

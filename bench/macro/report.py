@@ -6,9 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 from bench.macro import (
+    busy_saves,
     full_memory,
     large_sweep,
     persistence,
+    report_mixed,
     report_scaling,
     report_types,
     shapes,
@@ -113,6 +115,8 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "commands": sweep.render,
     "large": lambda result: large_sweep.slowest(result["large"], None),
     "snapshots": lambda result: snapshots.markdown(result["snapshots"]),
+    "mixed": lambda result: report_mixed.Report(result["mixed"]).markdown(),
+    "busy-saves": lambda result: busy_saves.markdown(result["busy_saves"]),
     "bigzset": report_types.big_zset,
     "several": report_types.several_keys,
     "scripts": report_types.scripts,

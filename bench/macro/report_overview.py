@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from statistics import geometric_mean, median
 from typing import Any, Final
 
-from bench.macro import overview, report_scaling, snapshots
+from bench.macro import overview, report_scaling
 from bench.macro.load import CLIENTS
 from bench.macro.scenarios import MEMORY_VALUE_BYTES
 from bench.macro.servers import AOF_SUFFIX, DEFAULT, FIXED, NEWEST
@@ -76,55 +75,19 @@ class Overview:
         ]
         return "\n\n".join(parts)
 
-    def headline(self) -> str:
-        """Return the README's list of other figures: saves, restarts, memory and scaling."""
-
-        def beside_redis(figure: Callable[[str], float], digits: int, unit: str) -> str:
-            return f"{figure(DEFAULT):.{digits}f} {unit} (Redis: {figure(NEWEST):.{digits}f})"
-
-        items = []
-        if part := self.result.get("snapshots"):
-            save, restart = (
-                beside_redis(partial(snapshots.mean, part, field=field), 1, "s")
-                for field in ("save", "restart")
-            )
-            keys = f"{part['keys']:,} small keys"
-            items.append(f"With {keys}, `SAVE` takes {save} and a restart {restart}.")
-        memory, startup = self.result["memory"], self.result["startup"]
-        key = beside_redis(lambda row: memory[row]["rss_per_key"], 0, "bytes")
-        empty = beside_redis(lambda row: startup[row]["pss_bytes"] / 2**20, 0, "MiB")
-        items.append(f"A small key takes {key}, and an empty server {empty}.")
-        if "scaling" in self.result:
-            items.append(report_scaling.Report(self.result["scaling"]).summary())
-        return "\n".join(f"- {item}" for item in items if item)
-
     def summary(self) -> str:
-        """Return the README's table of ratios to Redis.
-
-        It shows the best, the median and the worst workload, and the geometric mean of all.
-        """
-        machine, about = self.result["machine"], self.result["workloads"]
-        ratios = {name: self._ratio(name, "rate") for name in about}
-        ranked = sorted(about, key=ratios.__getitem__, reverse=True)
-        chosen = {"Best": ranked[0], "Median": ranked[len(ranked) // 2], "Worst": ranked[-1]}
-        rows = [
-            [
-                f"{rank}: {about[name]}" + ", without hash tags" * name.startswith("x-"),
-                *self._ratio_cells([name]),
-            ]
-            for rank, name in chosen.items()
-        ]
-        rows.append([f"**Geometric mean of all {len(about)}**", *self._ratio_cells(ranked)])
-        bounds = {name: 1 + overview.margin(self.result["samples"], name) for name in about}
-        faster = sum(ratios[name] > bounds[name] for name in about)
-        slower = sum(ratios[name] < 1 / bounds[name] for name in about)
+        """Return the README's sentences on the default's ratios to Redis."""
+        names, samples = self.result["workloads"], self.result["samples"]
+        ratios = {name: self._ratio(name, "rate") for name in names}
+        bounds = {name: 1 + overview.margin(samples, name) for name in names}
+        faster = sum(ratios[name] > bounds[name] for name in names)
+        slower = sum(ratios[name] < 1 / bounds[name] for name in names)
         return (
-            f"With default settings, shardis is faster than {self.labels[NEWEST]} in {faster} of "
-            f"{len(about)} workloads and slower in {slower}. The rest are within the margin of "
-            f"error.\nThese ratios to Redis were measured with {CLIENTS} clients on "
-            f"{machine['cores_allowed']} cores ({machine['cpu']}), shared with the load generator."
-            "\n\n"
-        ) + table(["Workload", *self._ratios], rows)
+            f"On {self.result['machine']['cores_allowed']} real cores, shared with the clients, "
+            f"the default reaches {geometric_mean(ratios.values()):.2f} times the throughput of "
+            f"{self.labels[NEWEST]} (worst {min(ratios.values()):.2f}).\nThere it is faster in "
+            f"{faster} of {len(names)} workloads and slower in {slower}."
+        )
 
     def _all_ratios(self) -> str:
         names, samples = list(self.result["workloads"]), self.result["samples"]

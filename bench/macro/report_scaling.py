@@ -68,25 +68,6 @@ class Report:
             parts.append(self._check())
         return "\n\n".join(parts)
 
-    def summary(self) -> str:
-        """Return the README's sentence on emulated throughput with default settings.
-
-        It gives the mean and the worst ratio to Redis for each CPU count, with the most clients
-        that were emulated. Return "" if nothing was emulated.
-        """
-        if not self._cpus:
-            return ""
-        clients = self._clients[-1]
-        figures = [
-            f"{geometric_mean(ratios):.1f} on {cpus} CPUs (worst {min(ratios):.1f})"
-            for cpus in self._cpus
-            if (ratios := self._ratios(DEFAULT, cpus, clients))
-        ]
-        return (
-            f"**Emulated, not measured:** with {_clients(clients)}, the mean ratio to Redis "
-            f"without I/O threads is {', '.join(figures) or 'unknown'}."
-        )
-
     def svg(self) -> str:
         """Return an SVG plot of throughput by CPU count, or "" if there are fewer than two counts.
 

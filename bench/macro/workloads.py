@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import zip_longest
+from string import ascii_lowercase
 
 WAIT = ""  # in a list of commands: wait for the replies so far before sending more
 VALUE = "v" * 64
@@ -169,4 +171,53 @@ PIPELINES = (
     Workload(
         "rename-p16", "`SET` and `RENAME`", (f"SET tmp:@a@b {VALUE}", "RENAME tmp:@a@b k:@a"), 16
     ),
+)
+
+
+def _in_cache(name: str, about: str, *requests: tuple[str, ...]) -> Workload:
+    """Return four pipelines of 24 cache commands. Each request sits in the middle of one."""
+    commands: list[str] = []
+    for trip, request in zip_longest(range(4), requests, fillvalue=()):
+        keys = [f"k{trip}:@{letter}" for letter in ascii_lowercase[:24]]
+        cache = [f"GET {k}" if at % 4 else f"SET {k} {VALUE} EX 600" for at, k in enumerate(keys)]
+        commands += [*cache[:12], *request, *cache[12:], WAIT]
+    return Workload(name, about, tuple(commands[:-1]), preload=True)
+
+
+def _queue(prefix: str) -> list[tuple[str, ...]]:
+    return [(command.replace("q:", prefix),) for command in QUEUE if command != WAIT]
+
+
+UNLOCK = "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) end return 0"
+# A busy cache in which about one request in a hundred does something else. mixed.py runs these.
+MIXED = (
+    _in_cache("plain", "nothing else"),
+    _in_cache("lock", "a lock", ("SET l:@y t NX PX 30000",), (f'EVAL "{UNLOCK}" 1 l:@y t',)),
+    _in_cache(
+        "result",
+        "`MULTI` with `PUBLISH`",
+        ("MULTI", f"SETEX r:@y 600 {VALUE}", f"PUBLISH r:@y {VALUE}", "EXEC"),
+    ),
+    _in_cache(
+        "short-ttl",
+        "`MULTI` on two rate limits",
+        ("MULTI", "INCR ip:@y", "EXPIRE ip:@y 10", "INCR user:@z", "EXPIRE user:@z 10", "EXEC"),
+    ),
+    _in_cache("rename", "`RENAME`", (f"SET tmp:@y@z {VALUE}", "RENAME tmp:@y@z page:@y")),
+    _in_cache("sinter", "`SINTER`", ("SADD t:@y 1 2 3", "SINTER t:@y t:@z")),
+    _in_cache("lua-2keys", "a script on two keys", (f'EVAL "{TRANSFER}" 2 a:@y a:@z',)),
+    _in_cache(
+        "lua-no-keys",
+        "a script without `KEYS`",
+        ("EVAL \"return redis.call('incr',ARGV[1])\" 0 n:@y",),
+    ),
+    _in_cache(
+        "lmove",
+        "an `LMOVE` queue",
+        ("LPUSH pending job@y",),
+        ("LMOVE pending working:@y RIGHT LEFT",),
+        ("LPOP working:@y",),
+    ),
+    _in_cache("bull-queue", "a Lua queue, BullMQ's prefix", *_queue("bull:mail:")),
+    _in_cache("lua-queue", "a Lua queue, another prefix", *_queue("q:")),
 )

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 
@@ -24,7 +25,7 @@ from bench.macro.servers import (
     compiled,
     start_shardis,
 )
-from bench.macro.workloads import WORKLOADS, Workload
+from bench.macro.workloads import MIXED, WORKLOADS, Workload
 from scripts import oracles
 from tests.unit.bench.test_scaling import SWEPT
 
@@ -74,7 +75,7 @@ def result() -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("workload", WORKLOADS, ids=lambda workload: workload.name)
+@pytest.mark.parametrize("workload", WORKLOADS + MIXED, ids=lambda workload: workload.name)
 def test_a_workload_reports_cpu_time_by_role(
     generator: Path, target: Server, workload: Workload
 ) -> None:
@@ -98,8 +99,8 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
     publish.publish(result | {"scaling": SWEPT}, tmp_path)
     assert "emulated on [virtual cores](#scaling), not measured" in page.read_text()
     assert f"]({publish.PLOT.name})" in page.read_text()
-    assert "| Worst: `MGET`, without hash tags | 0.50 | 1.00 | 0.25 |" in readme.read_text()
-    assert "| **Geometric mean of all 1** | 0.50 | 1.00 | 0.25 |" in readme.read_text()
+    assert "0.50 times the throughput of redis8 (worst 0.50)" in readme.read_text()
+    assert "| **Geometric mean** | 0.50 | 1.00 | 0.25 |" in page.read_text()
     assert "in 0 of 1 workloads and slower in 1." in readme.read_text()
     assert "| x-mget10: `MGET` | 0.50 | 1.00 | 0.25 | 6% |" in page.read_text()
     absolute = (tmp_path / publish.ABSOLUTE).read_text()
@@ -119,6 +120,40 @@ def test_the_scaling_part_can_be_published_alone(result: dict[str, Any], tmp_pat
     publish.publish(result | {"scenario": "scaling", "scaling": SWEPT, "samples": []}, tmp_path)
     assert "| x-mget10 | **4.0k** 5.0 µs |" in (tmp_path / publish.ABSOLUTE).read_text()
     assert "covers 8 and 32 CPUs, 256 clients, and 2 workloads" in page.read_text()
+
+
+def test_the_readme_gets_means_and_worst_cases_of_three_rounds(result, tmp_path):
+    readme, page = tmp_path / "README.md", tmp_path / "docs/benchmarks.md"
+    page.parent.mkdir()
+    for path in (readme, page):
+        path.write_text(publish.BEGIN + publish.END)
+    publish.publish(result, tmp_path)
+    rates = {"redis": (1, 2), "one": (2, 4), "default": (8, 4), "added": (8, 4), "four": (8, 1)}
+    part = {"machine": result["machine"], "rounds": 3, "keys": 10**7}
+    mixed = part | {"workloads": {"a": "`a`", "b": "b & c"}}
+    mixed["samples"] = [
+        {"row": row, "workload": name, "shape": "7+3", "rate": rate, "cpu_us": 1 / rate}
+        for row in rates
+        for name, rate in zip("ab", rates[row], strict=True)
+    ]
+    saves = [
+        {"row": row, "load": load, "seconds": seconds, "rate_share": 0.5, "p99_ms": 1}
+        for row in rates
+        for load in ("light", "saturated")
+        for seconds in rates[row]
+    ]
+    with pytest.raises(SystemExit, match="needs 3 rounds"):
+        publish.publish(result | {"scenario": "mixed", "mixed": mixed | {"rounds": 2}}, tmp_path)
+    publish.publish(result | {"scenario": "mixed", "mixed": mixed}, tmp_path)
+    result |= {"scenario": "busy-saves", "busy_saves": part | {"samples": saves}}
+    publish.publish(result, tmp_path)
+    text = readme.read_text()
+    assert "| Throughput, emulated | 1 | 2.00 (2.00) | 4.00 (2.00) | 2.00 (0.50) |" in text
+    assert "emulated | 1 | 0.50 (0.50) | 0.25 (0.50) | 0.50 (2.00) |" in text
+    assert "`SET`/s, s | 1.4 (2.0) | 2.8 (4.0) | 5.7 (8.0) | 2.8 (8.0) |" in text
+    assert "one shard** | 1.00 (1.00) | 2.00 (1.00) | 2.00 (1.00) | 1.00 (0.25)" in page.read_text()
+    chart = ElementTree.parse(tmp_path / publish.CHART).getroot()
+    assert {"a", "b & c", "Default"} <= set(chart.itertext())
 
 
 def test_published_stalls_outlast_a_new_overview(result, tmp_path):
@@ -160,9 +195,11 @@ def test_the_fixed_shape_has_a_column_beside_the_default(result: dict[str, Any])
     result["rows"].append(FIXED)
     result["labels"][FIXED] = "shardis fixed (1+2)"
     result["samples"].append({**result["samples"][0], "row": FIXED, "rate": 3000})
-    summary = Overview(result).summary()
-    assert "| Throughput, shardis fixed (1+2) |" in summary
-    assert "| 0.50 | 1.00 | 0.25 | 0.75 |" in summary
+    for part in ("memory", "startup"):
+        result[part][FIXED] = result[part][DEFAULT]
+    details = Overview(result).details()
+    assert "| Throughput, shardis fixed (1+2) |" in details
+    assert "| 0.50 | 1.00 | 0.25 | 0.75 |" in details
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,6 @@ def test_emulated_cells_have_their_ratio_and_shape() -> None:
     assert "| **Geometric mean of 2** |  | **2.00** | **3.00** | **6.00** | **4.00** |" in text
     assert "\n† The server had more processes than CPUs" in text
     assert "| cache | 1.20 | 1.50 | +25% |" in text
-    assert "6.0 on 32 CPUs (worst 4.0)" in Report(SWEPT).summary()
 
 
 def test_only_sizes_with_their_own_cpus_count_as_measured() -> None:
@@ -103,7 +102,7 @@ def test_another_architecture_gets_a_message(monkeypatch) -> None:
     monkeypatch.setattr(virtual_cores.platform, "machine", lambda: "aarch64")
     report = Report(SWEPT | emulation.sweep(Mock(), Mock(), ""))
     assert "Nothing was emulated: virtual cores need x86-64 Linux, not aarch64" in report.markdown()
-    assert report.summary() == report.svg() == ""
+    assert report.svg() == ""
 
 
 def test_the_sweep_grows_with_the_machine() -> None:

@@ -8,12 +8,13 @@ const { Queue, Worker } = require("bullmq");
 const address = (port) => ({ host: "127.0.0.1", port: Number(port) });
 const sentinels = process.argv.slice(2).map(address);
 const connection = sentinels.length ? { name: "main", sentinels } : address(process.env.PROGRAM_PORT);
-const queue = new Queue("jobs", { connection });
+const prefix = process.env.PROGRAM_PREFIX ?? "bull";
+const queue = new Queue("jobs", { connection, prefix });
 // A job whose reply was lost in a failover runs again when its lock has expired.
 const recovery = { lockDuration: 4000, stalledInterval: 2000, maxStalledCount: 1000 };
 const processed = new Set();
 const handle = (job) => sleep(20).then(() => void processed.add(job.id));
-const worker = new Worker("jobs", handle, { connection, concurrency: 4, ...recovery });
+const worker = new Worker("jobs", handle, { connection, prefix, concurrency: 4, ...recovery });
 worker.on("completed", (job) => console.log("completed", job.id));
 for (const part of [queue, worker]) part.on("error", (error) => console.log("error", error.message));
 
