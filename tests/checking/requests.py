@@ -27,6 +27,12 @@ local reply = {
 if ARGV[3] == '1' then redis.call('SADD', keys[6], redis.call('SPOP', keys[3]) or token) end
 redis.call('PUBLISH', ARGV[4], token)
 """
+DEPOSIT = """
+redis.call('PUBLISH', ARGV[4], ARGV[2])
+return {
+    redis.call('RPUSH', ARGV[1] .. 'log', ARGV[2]),
+    redis.call('INCRBYFLOAT', ARGV[1] .. 'balance', ARGV[3])}
+"""
 CREATE_ONCE = """
 if redis.call('SETNX', KEYS[1], 1) == 1 then redis.call('SETRANGE', KEYS[2], ARGV[1], 'x') end
 """
@@ -156,6 +162,15 @@ def script(load, random):
 @path("batch")
 def script_with_undeclared_keys(load, random):
     return _script(load, random, 3)
+
+
+@path("batch")
+def deposit_without_keys(load, random):
+    """It needs a batch only until the worker has learned its shard."""
+    account = random.randrange(ACCOUNTS)
+    payment = _begin(load, random, chosen=(account,))
+    args = load.key(account, ""), payment.write.token, payment.amount, load.channel
+    return _send(payment, [("EVAL", DEPOSIT, 0, *args)])
 
 
 @path("batch")
