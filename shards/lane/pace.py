@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-SHARE: Final = 1 / 5
+SHARE: Final = 0.185
 """The share of a busy shard's time that a task is guaranteed, unless it asks for another."""
 SLICE_SECONDS: Final = 0.00025
 """The shortest slice of work that cannot stop when a command arrives."""

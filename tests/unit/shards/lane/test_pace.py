@@ -60,7 +60,7 @@ def test_a_busy_shard_grants_the_share(monkeypatch, share, load, batch):
 )
 def test_a_slice_is_a_share_of_the_wait(monkeypatch, waited, seconds):
     loop = Loop(monkeypatch, 1)
-    task = Pace(demand=loop.demand)
+    task = Pace(1 / 5, loop.demand)
     task.skip()
     loop.now += waited
     assert task.begin(0.001) == pytest.approx(seconds)
