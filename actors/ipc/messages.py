@@ -522,7 +522,7 @@ class SyncStep(Op[Literal["resync"]]):  # one step of a replica's full sync -> t
 class Rebind(Op[Literal["rebind"]]): ...
 
 
-# Do one step of moving keys to their slots under the new key groups.
+# Move keys to their slots under the new key groups, until that is done or has to wait.
 # -> None until all is done, and then the number of keys moved
 class RegroupStep(Op[Literal["regroup-step"]]): ...
 

@@ -35,6 +35,7 @@ from persistence.files.renaming import Rename
 from shards.durability.aof_files import AofFiles
 from shards.durability.aof_writer import AofWriter
 from shards.execution.call.runner import Runner
+from shards.lane.pace import Pace
 
 PREPARED_SECONDS_MAX: Final = 30.0
 """How long a prepared incr file keeps its reserved disk space.
@@ -259,9 +260,14 @@ class AofRewrite:
             files.disk.append(descriptor, b"#TS:%d\r\n" % int(time.time()), done)
         with self._base.open("rb") as file:
             data = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-        for piece in commands_of(data, int(self._values["databases"])):
-            if files.disk.is_full:
-                await files.run(partial(files.disk.append, descriptor, piece))
-            else:
-                files.disk.append(descriptor, piece, done)
-                await asyncio.sleep(0)
+        pieces = commands_of(data, int(self._values["databases"]))
+
+        def step() -> bool:
+            if files.disk.is_full or (piece := next(pieces, None)) is None:
+                return False
+            files.disk.append(descriptor, piece, done)
+            return True
+
+        for piece in pieces:  # the first one, and the next whenever the disk queue is full
+            await files.run(partial(files.disk.append, descriptor, piece))
+            await Pace().finish(step)

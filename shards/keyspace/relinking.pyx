@@ -45,6 +45,11 @@ cdef class Relinker:
     def __cinit__(self, Keyspace keyspace not None):
         self.keyspace = keyspace
 
+    @property
+    def is_blocked(self):
+        """Whether `step` would do nothing. O(1)"""
+        return self.keyspace.store.hooks.node_hook != NULL
+
     def step(self, int64_t budget_us) -> bool:
         """Relink for about this long, and at least one group of keys. True: all are done.
 
@@ -54,7 +59,7 @@ cdef class Relinker:
         cdef Store *store = self.keyspace.store
         cdef int64_t deadline = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000
         cdef Database *database
-        if store.hooks.node_hook != NULL:
+        if self.is_blocked:
             return False
         while self.database < store.database_count:
             database = store.databases[self.database]

@@ -27,6 +27,8 @@ from shards.views.field_expiry import expire_fields, has_field_ttls
 
 EXPIRE_SHARE = 1 / 3
 """Active expiry's share of a busy shard's time, as for redis-server's slow and fast cycles."""
+EVICTION_SHARE = 1 / 3
+"""Background eviction's share. Commands also evict while the server is above maxmemory."""
 REINDEXING_COST = 32
 """The cost of reindexing a hash for search, relative to deleting its expired field.
 
@@ -74,6 +76,7 @@ class Cron:
         self.expire_cycle_us = 0
         self.cron_us = 0
         self.expiry_pace = Pace(EXPIRE_SHARE)
+        self.eviction_pace = Pace(EVICTION_SHARE)
         self.purge_pace = Pace()
         self.limited_bytes = 0  # total over all shards at the last maxmemory check
         self.reclaimer = Reclaimer(loop, self.keyspace, compactor)
@@ -172,17 +175,27 @@ class Cron:
             self.has_warned_of_field_ttls = True
             logging.getLogger("shardis").warning(FIELD_TTLS_REPLICATED)
 
-    def _keep_memory_limit(self) -> None:
+    def _keep_memory_limit(self, has_backlog: bool = False) -> None:
         """Evict down to maxmemory even without commands, since other shards may have grown."""
-        limit = self.runner.memory_limit
+        limit, pace = self.runner.memory_limit, self.eviction_pace
+        if not has_backlog:
+            pace.skip()
         self.runner.refresh_time()
-        unfinished = limit.keep()
+        unfinished = False
+
+        def step() -> bool:  # as long as maxmemory-eviction-tenacity says
+            nonlocal unfinished
+            before = limit.evictor.evicted
+            unfinished = limit.keep()
+            return unfinished and limit.evictor.evicted > before  # no lock ends within a slice
+
+        pace.run(step)
         self.census.publish()
         self.executor.serve_waiters()  # send eviction notifications without waiting for a command
         # A lock on the whole shard blocks eviction, so retrying at once would spin.
         if unfinished and not self.executor.locks.has_whole:
             self.scheduler.serve_more()
-            self.loop.call_soon(self._keep_memory_limit)
+            self.loop.call_later(pace.pause_seconds, self._keep_memory_limit, True)
         else:
             used = self.boot.page.total("limited_memory") if limit.maximum else 0
             # Above the limit, another shard may have left the eviction to this one.

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
+from shards.lane.pace import Pace
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -18,7 +19,8 @@ if TYPE_CHECKING:
     from shards.execution.batch.executor import Executor
     from shards.modules.search.index.catalog import Catalog
 
-SLICE_SECONDS: Final = 0.001
+SHARE: Final = 1 / 2
+"""The share of a busy shard's time. Queries wait for index builds."""
 GATHER_SECONDS: Final = 0.001
 """The delay before indexing a change, so that repeated changes to a key are indexed once."""
 EXPIRY_WAIT_SECONDS_MAX: Final = 1.0
@@ -39,6 +41,7 @@ class Indexing:
         self._runner = executor.runner
         self._page = page
         self._shard = shard
+        self._pace = Pace(SHARE)
         self._catalog: Catalog | None = None
         self._timer: asyncio.Handle | None = None
         self._is_due = True  # a slice will run soon, or `start` will schedule one
@@ -100,9 +103,7 @@ class Indexing:
         """Give up builds, and return once their memory is free."""
         if self._catalog is not None:
             self._catalog.abandon(message)
-            while disposal := self._catalog.follower.disposal:
-                disposal.step()
-                await asyncio.sleep(0)
+            await Pace(SHARE).finish(self._catalog.follower.disposal.step)
 
     def _wake(self) -> None:
         """Schedule background indexing, and tell the I/O workers which indexes are being built.
@@ -126,12 +127,14 @@ class Indexing:
         if self._checks_idle:
             self._loop.call_later(IDLE_CHECK_SECONDS, self._check_idle)
 
-    def _run(self) -> None:
+    def _run(self, has_backlog: bool = False) -> None:
         catalog = self._catalog
         assert catalog is not None
         self._is_due = True
+        if not has_backlog:
+            self._pace.skip()
         self._executor.use_expiry_time()
-        has_more = catalog.run_slice(SLICE_SECONDS)
+        has_more = catalog.run_slice(self._pace.begin())
         self._runner.refresh_time()
         self._page.set_index_builds(self._shard, catalog.build_mask())
         if not self.is_frozen():
@@ -141,9 +144,10 @@ class Indexing:
         self._runner.memory_limit.publish()
         if catalog.idle_times and not self._checks_idle:
             self._check_idle()
+        self._pace.end()
         self._is_due = has_more
         if has_more:
-            self._timer = self._loop.call_soon(self._run)
+            self._timer = self._loop.call_later(self._pace.pause_seconds, self._run, True)
         elif catalog.first_builds.unrecorded():
             self._timer = self._loop.call_later(FROZEN_RETRY_SECONDS, self._run)
         elif (expiry_ms := catalog.next_work_ms) is not None:

@@ -38,10 +38,20 @@ FIXED = {name + b":fixed" for name in NAMES}
 TAGGED = KeyGroups.of([Rule(b"q", tag=b"a")])
 
 
+class SingleSteps(shard_side.Pace):
+    """Lets simulated clients run after every step."""
+
+    pause_seconds = 0.0004
+
+    def run(self, step: Callable[[], object]) -> bool:
+        return bool(step())
+
+
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(shard_side, "STEP_US", 0)
-    monkeypatch.setattr("router.control.topology.key_groups.regrouping.STEP_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("router.control.topology.key_groups.regrouping.POLL_SECONDS", 0)
+    monkeypatch.setattr(shard_side, "Pace", SingleSteps)
     yield
     change_groups(NO_GROUPS, 0)
 

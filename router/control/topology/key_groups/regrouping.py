@@ -39,8 +39,8 @@ from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Lost, MoveError, ask, insist
 
-STEP_PAUSE_SECONDS: Final = 0.001
-"""The delay between two steps of moving keys, during which the shard only serves clients."""
+POLL_SECONDS: Final = 0.001
+"""The delay before asking again, while a lock, snapshot or index build holds up the shard."""
 RETRY_SECONDS: Final = 0.1
 
 Store = Callable[[KeyGroups], Awaitable[None]]
@@ -214,4 +214,4 @@ class Regrouping:
                 continue
             if moved is not None:
                 return moved
-            await asyncio.sleep(STEP_PAUSE_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)

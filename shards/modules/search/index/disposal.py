@@ -28,16 +28,16 @@ class Disposal:
         """Queue objects to be freed. O(their number)"""
         self._pending += objects
 
-    def step(self) -> None:
+    def step(self) -> bool:
         """Free a small part of the queued objects, in at most STEP_ITEMS steps.
 
         A container is taken apart by moving its contents to the queue, so that no step frees much
-        at once.
+        at once. Return whether any objects remain.
         """
         pending = self._pending
         for _ in range(STEP_ITEMS):
             if not pending:
-                return
+                break
             item = pending.pop()
             if type(item) is list and item:
                 pending += item, item.pop()
@@ -46,6 +46,7 @@ class Disposal:
             elif hasattr(item, "dispose_step"):  # a native structure, which frees itself
                 if item.dispose_step():
                     pending.append(item)
-                return
+                break
             elif isinstance(item, SortedList) or type(item).__module__.startswith(OWNERS):
                 pending += getattr(item, "__dict__", {}).values()
+        return bool(pending)
