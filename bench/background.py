@@ -4,7 +4,8 @@
 
 The light load is 5,000 SETs a second, and the saturating one 50 clients with pipelines of 16.
 Redis runs the work that it has too. "auto" is the time until a saturated server with the default
-save points has split, counted from the start of a save; it needs an idle CPU.
+save points has split, counted from the start of a save; it needs an idle CPU. "evict" halves
+maxmemory, "index" indexes one hash per 20 keys, and "regroup" changes the slot of every key.
 
 The exit status is 1 if BGSAVE misses a target: beside the light load, twice its idle time and less
 than Redis's; beside the saturating one, six times, while clients keep 70% of their rate.
@@ -43,6 +44,7 @@ SLOWDOWNS_MAX: Final = {"light": 2, "saturated": 6}
 RATE_SHARE_MIN: Final = 0.7
 SCRIPT_KEYS: Final = 100_000
 EXPIRE: Final = "for n = ARGV[1], ARGV[2] do redis.call('PEXPIRE', 'key:' .. n, 1) end"
+DOCUMENTS: Final = "for n = ARGV[1], ARGV[2], 20 do redis.call('HSET', 'doc:' .. n, 'n', n) end"
 
 
 class Result(NamedTuple):
@@ -82,6 +84,28 @@ def expire(client: Client) -> None:
     await_info(client, "keyspace", r"expires=0\b")
 
 
+def used_memory(client: Client) -> int:
+    return int(re.findall(r"used_memory:(\d+)", client.call("INFO", "memory"))[0])
+
+
+def evict(client: Client) -> None:
+    limit = used_memory(client) // 2
+    client.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", str(limit))
+    while used_memory(client) > limit * 1.05:
+        time.sleep(POLL_SECONDS)
+
+
+def index(client: Client) -> None:
+    client.call("FT.CREATE", "docs", "PREFIX", "1", "doc:", "SCHEMA", "n", "NUMERIC")
+    client.call("FT.SEARCH", "docs", "*", "LIMIT", "0", "0", "TIMEOUT", "0")  # waits for the build
+
+
+def regroup(client: Client) -> None:
+    client.call("SHARDIS", "REGROUP", "key:", "{key}")
+    while '"regrouping": true' in client.call("SHARDIS", "KEY-GROUPS"):
+        time.sleep(POLL_SECONDS)
+
+
 def split(client: Client) -> None:
     client.call("CONFIG", "SET", "shards", "2")
     while '"changing": true' in client.call("SHARDIS", "SHARDS"):
@@ -94,7 +118,9 @@ def auto(client: Client) -> None:
     await_info(client, "shards", r"(?s)(?=.*\bshard1:).*resizing:0")
 
 
-WORK: Final = {work.__name__: work for work in (save, rewrite, sync, expire, split, auto)}
+OURS_ONLY: Final = (index, regroup, split, auto)
+WORK: Final = {work.__name__: work for work in (save, rewrite, sync, expire, evict, *OURS_ONLY)}
+SETUP_SCRIPTS: Final = {"expire": EXPIRE, "index": DOCUMENTS}
 
 
 def write(server: Server, load: str, keys: int, waits: list[float], over: threading.Event) -> None:
@@ -127,8 +153,9 @@ def measure(server: Server, work: Callable[[Client], None], load: str, keys: int
         client.call("DEBUG", "POPULATE", str(keys), "key", str(VALUE_BYTES))
         if work is expire:
             client.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
+        if script := SETUP_SCRIPTS.get(work.__name__):
             for first in range(1, keys, SCRIPT_KEYS):
-                client.call("EVAL", EXPIRE, "0", str(first), str(first + SCRIPT_KEYS - 1))
+                client.call("EVAL", script, "0", str(first), str(first + SCRIPT_KEYS - 1))
         writing = pool.submit(write, server, load, keys, waits, over)
         try:
             while not (waits or writing.done()):
@@ -169,7 +196,7 @@ def main() -> int:
     is_met = True
     for work in (WORK[name] for name in options.work.split(",")):
         results = {}
-        names = ["shardis"] if work in (split, auto) else list(starts)
+        names = ["shardis"] if work in OURS_ONLY else list(starts)
         for name, load in itertools.product(names, ["saturated"] if work is auto else list(LOADS)):
             server = starts[name]()
             try:
