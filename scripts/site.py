@@ -56,6 +56,7 @@ CHAPTERS = {
         *("reference/commands", "reference/directives", "reference/shardctl"),
         *("reference/info", "reference/metrics", "formats"),
         *("reference/availability", "reference/backup", "reference/migrating"),
+        "reference/upgrading",
         *("benchmarks", "compatibility", "glossary"),
     ),
     "Development": ("architecture", "testing", "dependencies", "decisions/README"),

@@ -148,7 +148,8 @@ def test_nothing_is_described_that_is_not_there() -> None:
 
 def test_the_reference_is_current() -> None:
     pages = reference.pages()
-    prose = {reference.FOLDER / f"{name}.md" for name in ("availability", "backup", "migrating")}
+    names = "availability", "backup", "migrating", "upgrading"
+    prose = {reference.FOLDER / f"{name}.md" for name in names}
     assert set(pages) | prose == set(reference.FOLDER.iterdir())
     for path, text in pages.items():
         assert path.read_text() == text, "run: make reference"
