@@ -35,6 +35,7 @@ NOTICE_SECONDS: Final = 0.5
 
 News of the failover can come too late: if the stall ends first, they are acknowledged.
 """
+BUSY_SCRIPT: Final = "a script is busy"
 
 
 @dataclass(eq=False, repr=False)
@@ -57,6 +58,7 @@ class StallFence:
         self._down_at = math.inf  # when a sentinel will consider this server down, if still stalled
         self._gave_up = False  # on the writes in flight, because that time was near
         self._replicas = 0  # the number of connected replicas at the last check
+        self._brief_until = 0.0  # until then, the stall is too short to have caused a failover
         self._is_checking = False  # `run` is calling `check`, which will end any pause
         self._confirming: asyncio.Task[None] | None = None
 
@@ -99,7 +101,8 @@ class StallFence:
         elif not (is_guarded and self._is_confirming):
             self._open()
         if self._pause.is_fenced:
-            if self._replicas < replicas and replication.replicator.ready.is_set():
+            has_lost_replica = self._replicas < replicas and replication.replicator.ready.is_set()
+            if has_lost_replica and now >= self._brief_until:
                 self._abandon_writes()  # the replica that left may have been promoted
             if self._pause.is_outdated:
                 self._announce()
@@ -123,7 +126,7 @@ class StallFence:
         if fault := supervisor.plan.health.fault:
             return fault
         if busy_scripts.running(supervisor.plan.page):
-            return "a script is busy"
+            return BUSY_SCRIPT
         # Sentinels reconnect to another worker, and the watchdog replaces a stuck one.
         has_spare = any(worker.state == "up" for worker in supervisor.workers)
         for child in supervisor.everyone:
@@ -137,6 +140,11 @@ class StallFence:
         return ""
 
     def _close(self, cause: str) -> None:
+        if cause != BUSY_SCRIPT or self._ask is not None:
+            self._brief_until = 0.0
+        elif not self._pause.is_fenced:
+            threshold_seconds = self._config.values["busy-reply-threshold"] / 1000
+            self._brief_until = self._stalled_at - threshold_seconds + STALL_SECONDS
         if not self._pause.is_fenced:
             logger.warning("Pausing writes, which a failover could lose: %s", cause)
             self._pause.fence(True)

@@ -86,6 +86,43 @@ def test_writes_in_flight_are_abandoned_before_a_failover_can_begin(down_in_ms, 
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize(
+    ("threshold_ms", "busy_seconds", "also", "is_abandoned"),
+    [
+        (10, 0.9, "", False),
+        (10, 1.1, "", True),
+        (500, 0.4, "", False),
+        (500, 0.6, "", True),
+        (5000, 0, "", True),
+        (10, 0, "fault", True),
+        (10, 0, "group", True),
+    ],
+)
+def test_a_replica_that_leaves_in_the_first_second_of_a_script_disconnects_no_writer(
+    monkeypatch, threshold_ms, busy_seconds, also, is_abandoned
+):
+    clock = Mock(return_value=100)
+    monkeypatch.setattr(stalls, "time", SimpleNamespace(monotonic=clock))
+    monkeypatch.setattr(stalls.busy_scripts, "running", lambda _: ["script"])
+
+    async def scenario():
+        primary = Primary(in_group=also == "group")
+        primary.fence._config.values["busy-reply-threshold"] = threshold_ms
+        primary.health.abandon_writes = Mock()
+        primary.replicator.ready.set()
+        primary.replicator.status.replicas = ["replica"]
+        for _ in range(2):
+            primary.fence.check()
+            clock.return_value += busy_seconds / 2
+        primary.health.fault = "Shard 0 is waiting for the disk" * (also == "fault")
+        primary.replicator.status.replicas = []
+        primary.fence.check()
+        assert primary.pause.is_fenced
+        assert primary.health.abandon_writes.called == is_abandoned
+
+    asyncio.run(scenario())
+
+
 def test_writes_stay_paused_if_a_full_disk_recovers_during_the_failover(monkeypatch):
     monkeypatch.setattr(stalls, "STALL_SECONDS", 3600)
 
