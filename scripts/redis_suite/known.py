@@ -89,7 +89,7 @@ FAILURES = {
         "The test expects `PING` on one connection to finish after `GET` on others. A worker "
         "answers `PING` without waiting for the shard."
     ),
-    "due to percentage of maxmemory.*(tot_mem >=|client_exists)": (
+    "due to percentage of maxmemory.*(tot_mem >=|client_exists)|in right order.*client_mem >=": (
         "The test reads `CLIENT LIST` without waiting for another connection's input to arrive."
     ),
     "does not affect WATCH|when blocking against empty list|UNSUBSCRIBE without arguments": (
@@ -102,7 +102,11 @@ FAILURES = {
     ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients (in right order|only until below)": BUFFERS,
-    "eviction due to .* client eviction: false|eviction feedback loop": (
+    "eviction feedback loop.*Expected '0' to be between": (
+        "The test reads `INFO` right after lowering `maxmemory`. An idle shard starts to evict up "
+        "to 100 ms later."
+    ),
+    "eviction due to .* client eviction: false": (
         "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."
     ),
     "^integration/corrupt-dump: .*(not found in log|count_message_lines)": LOG_LINE,
@@ -167,8 +171,8 @@ FAILURES = {
         "does not wait while its replication offset is 0."
     ),
     "(state change during long script|allow-stale shebang|Lua stack leak).*not known in dict": (
-        "The test promotes a replica while a script is busy. The primary may then disconnect the "
-        "script's client, because a failover could lose its write. That breaks the later tests."
+        "The test promotes a replica while a script is busy. If that takes over a second, the "
+        "primary may disconnect the script's client, which breaks the later tests."
     ),
     "Process title set": "The test expects the program to be named `redis-server`.",
     "EVAL does not leak|Verify Lua performs GC correctly.*to be less than": (
