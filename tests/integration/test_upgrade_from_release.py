@@ -11,13 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.test_search_memory import ALTER, LARGE, STOPPED, query, rewrite_aof, used
+from tests.support.migrations import run
 from tests.support.patience import until
-from tests.support.replicas import OK, call
+from tests.support.replicas import OK, call, restart
+from tests.support.search import CREATE, search
 from tests.support.servers import ROOT, Configuration, Shardis, free_port
 from tests.support.shardctl import as_json
 
 pytestmark = pytest.mark.slow
-RELEASES = {"0.2.0": "ba646343", "0.4.0": "e6da64d3", "0.5.0": "a2d881f3"}
+RELEASES = {"0.2.0": "ba646343", "0.4.0": "e6da64d3", "0.5.0": "a2d881f3", "0.6.0": "572bbd0a"}
 SERVER = """#!{python}
 import os, sys
 sys.path.insert(0, {tree!r})
@@ -138,3 +141,34 @@ def test_an_upgrade_in_place_succeeds(server, tmp_path):
     (tmp_path / "installed").unlink()
     (tmp_path / "installed").symlink_to(ROOT)
     assert upgrade(server, 0)["pid"] != server.pid
+
+
+@pytest.mark.parametrize("released", ["0.6.0"], indirect=True, scope="module")
+@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize("aof", ["yes", "no"], ids=["aof", "snapshots"])
+def test_search_indexes_survive_a_downgrade(own_server, released, tmp_path, shards, aof):
+    server = own_server(shards=shards, workers=1, extra=("--appendonly", aof))
+    with server.client(60) as client:
+        client.pipeline(
+            ("HSET", f"doc:{n}", "n", n, "words", ",".join(f"w{n}x{i}" for i in range(100)))
+            for n in range(2000)
+        )
+    run(server, CREATE)
+    run(server, ALTER)
+    assert search(server, "@words:{w7x7}") == {b"doc:7"}
+    run(server, f"CONFIG SET maxmemory {used(server) + (1 << 20)}")
+    run(server, LARGE)
+    assert query(server, "large").startswith(STOPPED)
+    run(server, "FT.DROPINDEX large")
+    run(server, "SAVE")
+    if aof == "yes":
+        rewrite_aof(server)
+    install(tmp_path / "old-server", released)
+    arguments = server.command()[3:]
+    server.command = lambda: ["env", "-u", "PYTHONPATH", str(tmp_path / "old-server"), *arguments]
+    logged = len(server.log())
+    restart(server)
+    assert search(server, "@words:{w7x7}") == {b"doc:7"}
+    assert len(search(server)) == 2000
+    assert call(server, "FT._LIST").split()[0] == b"*1"
+    assert "skip" not in server.log()[logged:].lower()
