@@ -27,7 +27,7 @@ IDLE_SLICE_SECONDS: Final = 0.001
 SLICE_SECONDS_MAX: Final = 0.008
 PAUSE_SECONDS: Final = 0.001
 STALE_SECONDS: Final = 0.15
-"""After a longer gap, the work had stopped or is rate-limited, and was not waiting for a turn."""
+"""After a longer gap on a shard that is not busy, the work was not waiting for a turn."""
 WINDOW_SECONDS: Final = 0.02
 BUSY_SHARE: Final = 0.3
 """A shard is busy if it spends this share of a window on anything but background work."""
@@ -68,8 +68,9 @@ class Pace:
         """Start a slice, and return how many seconds it should last."""
         self._cpu_before = time.thread_time()
         waited = time.perf_counter() - self._ended
-        owed = min(waited * self._ratio, SLICE_SECONDS_MAX) if waited < STALE_SECONDS else 0
-        return max(owed, seconds_min)
+        if waited >= STALE_SECONDS and not self._demand.is_busy():
+            return seconds_min
+        return max(min(waited * self._ratio, SLICE_SECONDS_MAX), seconds_min)
 
     def end(self) -> None:
         spent = time.thread_time() - self._cpu_before

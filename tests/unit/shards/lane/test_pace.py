@@ -64,3 +64,12 @@ def test_a_slice_is_a_share_of_the_wait(monkeypatch, waited, seconds):
     task.skip()
     loop.now += waited
     assert task.begin(0.001) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize("seconds", [0.1, 0.2, 5])
+def test_a_slow_command_earns_the_longest_slice(monkeypatch, seconds):
+    loop = Loop(monkeypatch, 1)
+    task = Pace(SHARE, loop.demand)
+    task.run(loop.work)
+    loop.work(seconds)
+    assert task.begin(0) == SLICE_SECONDS_MAX
