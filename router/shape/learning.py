@@ -50,6 +50,13 @@ DATA_SHARE_MAX: Final = 1 / 2
 """No rule may put more than this share of the keys, or of the bytes, into one slot."""
 SMALL_BYTES: Final = 64 << 20
 """A slot of up to this size may hold any share of the bytes."""
+LOAD_SHARES_MAX: Final = {Kind.EXEC: 1 / 4, Kind.DEPENDENT: 2 / 3}
+LOAD_PER_GAIN_MAX: Final = 10
+"""Nor may a rule for that kind of request put more than that share of the work into one slot.
+
+This counts only work that could have been spread, and only if it is over LOAD_PER_GAIN_MAX times
+the work that the rule helps.
+"""
 REQUESTS_MAX: Final = 256
 """Learning uses up to this many of the most frequent key sets, and as many evenly spaced ones."""
 KEYS_MAX: Final = 1024
@@ -127,7 +134,9 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
                 for keys, count in requests.items()
                 if any(key.startswith(prefixes) for key in keys)
             )
-            if gain > best_gain and not _gathers_data(trial, prefixes, sample):
+            if gain > best_gain and not (
+                _gathers_data(trial, prefixes, sample) or _gathers_load(trial, prefixes, sample)
+            ):
                 best, best_gain = trial, gain
         if best is not None:
             return best
@@ -158,6 +167,25 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
     byte_share = max(sizes.values(), default=0) / max(sum(n for _, n in sample.stored), 1)
     is_large = byte_share * sample.data_bytes > SMALL_BYTES
     return key_share > DATA_SHARE_MAX or (is_large and byte_share > DATA_SHARE_MAX)
+
+
+def _gathers_load(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
+    """Return whether the rules for `prefixes` would serialize much work to help a few requests."""
+    slots: defaultdict[bytes, defaultdict[bytes, float]] = defaultdict(lambda: defaultdict(float))
+    kind, total_us, helped_us = Kind.EXEC, 0.0, 0.0
+    for request in sample.requests:
+        work_us = request.microseconds * request.weight
+        total_us += work_us
+        keys = [key for key in request.keys if key.startswith(prefixes)]
+        if request.kind is Kind.SPLIT or len(request.keys) == 1:
+            for key in keys:
+                slots[groups.hashed_part(key)][key] += work_us / len(request.keys)
+        elif keys:
+            helped_us += work_us
+            kind = kind if request.kind is Kind.EXEC else request.kind
+    # A slot's busiest key is serial anyway.
+    gathered_us = max((sum(us.values()) - max(us.values()) for us in slots.values()), default=0)
+    return gathered_us > max(LOAD_SHARES_MAX[kind] * total_us, LOAD_PER_GAIN_MAX * helped_us)
 
 
 def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
@@ -224,9 +252,12 @@ def _tag_component(
     # tag that is a prefix of the stem qualifies. For example, the untagged key `user:7` is its own
     # tag, but it names just one user of many.
     parts: Counter[bytes] = Counter()
+    ruled: Counter[bytes] = Counter()  # these come first, because other keys already rely on them
     for key, count in keys.items():
-        if stems[key].startswith(part := groups.hashed_part(key)):
-            parts[part] += count
+        part, rule = groups.hashed_part(key), groups.rule_for(key)
+        if stems[key].startswith(part) or (rule and rule.tag):
+            (ruled if rule else parts)[part] += count
+    parts = ruled or parts
     tag = parts.most_common(1)[0][0] if parts else min(stems[key] for key in keys)
     for stem in sorted({stems[key] for key in keys if groups.hashed_part(key) != tag}):
         yield Rule(stem, tag=tag)

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from protocol.settings.key_groups import NO_GROUPS, KeyGroups, Rule
+from protocol.settings.key_groups import NO_GROUPS, NONE, KeyGroups, Rule
 from protocol.settings.words import bytes_of, text_of
 from router.shape.traffic import Kind, Request, Sample
 from shardctl.common.client import Client, ServerError, Target, checked
@@ -90,7 +90,7 @@ def advise(target: Target, text: str) -> list[Advice]:
         return []
     frequent = {_last_field(line, "key") for line in with_prefix(info, "cross_key").values()}
     advice = []
-    for count, rule in candidates(requests, _random_keys(target)):
+    for count, rule in candidates(requests, _random_keys(target), _active_groups(target)):
         group, prefix = KeyGroups.of([rule]), _shell_word(rule.prefix)
         dashes = "-- " * rule.prefix.startswith(b"-")
         command = f"{ADD}{dashes}{prefix} {_shell_word(rule.form())}"
@@ -116,21 +116,35 @@ def sampled_requests(info: Mapping[str, str]) -> list[Request]:
     return requests
 
 
-def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tuple[int, Rule]]:
+def candidates(
+    requests: Sequence[Request], stored: Sequence[bytes], active: KeyGroups
+) -> list[tuple[int, Rule]]:
     """Choose the key group rules that would keep the most `requests` on a single shard.
 
     Return (number of requests helped, rule) pairs, best first. `stored` is a sample of the server's
-    keys.
+    keys. The requests that the `active` rules already help are not sampled, so a rule is replaced
+    only by one that joins its groups.
     """
-    groups = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
+    sample = Sample(requests, [(key, 1) for key in stored])
+    for rule in recommend(sample, NO_GROUPS).rules:
+        for old in active.rules:
+            if 0 < rule.depth < old.depth and rule == old._replace(depth=rule.depth):
+                active = active.without(old.prefix)
+    groups = recommend(sample, active)
     covered: Counter[Rule] = Counter()
     for request in requests:
         if len({groups.hashed_part(key) for key in request.keys}) == 1:
-            rules = filter(None, map(groups.rule_for, request.keys))
+            rules = sorted(groups.learned.intersection(map(groups.rule_for, request.keys)))
             covered.update(dict.fromkeys(rules, request.weight))
     best = [rule for rule, count in covered.most_common(ADVICE_MAX) if count >= REQUESTS_MIN]
     tags = {rule.tag for rule in best if rule.tag}  # rules that share a tag only work together
     return [(n, rule) for rule, n in covered.most_common() if rule in best or rule.tag in tags]
+
+
+def _active_groups(target: Target) -> KeyGroups:
+    with Client(target) as client:
+        info = parse_info(str(client.call("INFO", "server")))
+    return KeyGroups.decode(info.get("shardis_key_groups", NONE))
 
 
 def _random_keys(target: Target) -> list[bytes]:

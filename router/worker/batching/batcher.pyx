@@ -676,9 +676,11 @@ cdef class Batcher:
         cdef Member member = batch.members[self.with_undeclared % len(batch.members)]
         if reviews or self.sampler.interval == DENSE:
             self.sampler.report([*member.keys, *batch.undeclared])
+            names = {(<Member>one).name for one in batch.members
+                     if one is member or (<Member>one).has_scripts}
             self.sampler.prefixes.note_script(
                 list(member.keys), batch.undeclared,
-                1 if self.sampler.interval == DENSE else REVIEW_EVERY)
+                1 if self.sampler.interval == DENSE else REVIEW_EVERY, is_mixed=len(names) > 1)
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.
             member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)

@@ -97,14 +97,25 @@ class PrefixCounts:
         self._interval = DENSE_EXECS if self._samples < DENSE_SAMPLES_MAX else SPARSE_EXECS
         return self._interval - 1
 
-    def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
+    def note_script(
+        self,
+        declared: list[bytes],
+        undeclared: list[bytes],
+        requests: int,
+        *,
+        is_mixed: bool = False,
+    ) -> None:
         """Count the prefix that the keys of one sampled script call have in common.
 
         `declared` is its KEYS. `undeclared` has the other keys that it, or any script batched with
-        it, has accessed. The sample stands for `requests` requests.
+        it, has accessed. The sample stands for `requests` requests. If the batch `is_mixed` from
+        different scripts, only keys that begin like a declared one count.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
+        if is_mixed:
+            families = {key.partition(b":")[0] for key in declared}
+            candidates = [key for key in candidates if key.partition(b":")[0] in families]
         if declared and candidates:
             # Some keys may belong to other scripts, so keep only the closest match.
             candidates = [max(candidates, key=lambda key: len(shared_segments([key, declared[0]])))]

@@ -201,3 +201,22 @@ def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
     assert learn_groups(sample(script(templates, 600)), NO_GROUPS) != NO_GROUPS
     assert len(counts) <= 2048
     assert max(counts) <= 16
+
+
+@pytest.mark.parametrize(
+    ("kind", "pairs", "reads", "distinct", "is_learned"),
+    [
+        (Kind.EXEC, 10, 270, 1000, False),
+        (Kind.EXEC, 10, 230, 1000, True),
+        (Kind.EXEC, 30, 270, 1000, True),
+        (Kind.DEPENDENT, 10, 690, 1000, False),
+        (Kind.DEPENDENT, 10, 640, 1000, True),
+        (Kind.DEPENDENT, 95, 900, 1000, True),
+        (Kind.DEPENDENT, 10, 900, 1, True),
+    ],
+)
+def test_a_few_requests_do_not_put_most_load_in_one_slot(kind, pairs, reads, distinct, is_learned):
+    requests = [Request(kind, (b"hot:%d" % n, b"hot:%d" % (n + 500))) for n in range(pairs)]
+    requests += [Request(Kind.SPLIT, (b"hot:%d" % (n % distinct),)) for n in range(reads)]
+    requests += [Request(Kind.SPLIT, (b"k:%d" % n,)) for n in range(1000 - len(requests))]
+    assert bool(learn_groups(sample(requests), NO_GROUPS)) == is_learned

@@ -15,9 +15,9 @@ from router.worker.batching.prefixes import TRACKED_MAX, PrefixCounts
 from shardctl.diagnosis.group_advice import candidates, sampled_requests
 
 
-def rules(counts: PrefixCounts, stored=()) -> list[str]:
+def rules(counts: PrefixCounts, stored=(), active="none") -> list[str]:
     info = dict(crosskeys(Mock(workers=[{"cross_samples": counts.samples()}])))
-    found = candidates(sampled_requests(info), stored)
+    found = candidates(sampled_requests(info), stored, KeyGroups.decode(active))
     return KeyGroups.of(rule for _, rule in found).arguments()
 
 
@@ -66,3 +66,28 @@ def test_no_rule_gathers_unrelated_keys_that_are_most_of_the_data() -> None:
     for number in range(60):
         counts.note([b"left:%d" % number, b"right:%d" % number], 7)
     assert rules(counts, [b"right:%d" % number for number in range(60)]) == []
+
+
+@pytest.mark.parametrize(
+    ("active", "keys", "expected"),
+    [
+        ("job:={schedule}", "retry job:@", ["retry {schedule}"]),
+        ("bull:=2", "bull:mail:wait audit", ["audit {bull:mail}"]),
+        ("bull:=2", "bull:mail:wait bull:sms:@", ["bull: 1"]),
+        ("bull:=2", "cart:@:a cart:@:b", ["cart: 2"]),
+    ],
+)
+def test_advice_keeps_together_what_the_active_rules_do(active, keys, expected):
+    counts = PrefixCounts(lambda: 0.0)
+    for number in range(20):
+        counts.note(keys.replace("@", str(number)).encode().split(), 7)
+    assert rules(counts, active=active) == expected
+
+
+@pytest.mark.parametrize("is_mixed", [False, True])
+def test_sharing_a_batch_does_not_relate_two_applications(is_mixed):
+    counts = PrefixCounts(lambda: 0.0)
+    for number in range(20):
+        counts.note_script([b"ids"], [b"job:%d" % number], 7, is_mixed=is_mixed)
+        counts.note_script([b"q:id"], [b"job:1", b"q:%d" % number], 7, is_mixed=True)
+    assert rules(counts) == ["job: {ids}", "q: 1"][is_mixed:]
