@@ -31,6 +31,8 @@ NONE: Final = "none"
 UNQUOTED: Final = re.compile(rb"[!#-&(-\[\]-~]+")
 
 COLON: Final = b":"
+EMPTY_KEY_TAG: Final = b"slot0_105872"
+"""Has the slot of the empty key, which no rule can move. Scripts often get it as a blank prefix."""
 
 
 class RuleError(ValueError):
@@ -226,12 +228,16 @@ class KeyGroups:
         if closed and tag:
             return tag
         rule = self.rule_for(key)
-        return rule.hashed_part(key) if rule else key
+        return rule.hashed_part(key) if rule else key or EMPTY_KEY_TAG
 
 
 NO_GROUPS: Final = KeyGroups()
 BUILT_IN: Final = KeyGroups.of([Rule(b"bull:", 2)])
 """The rules of a new data directory. Bull and BullMQ name their keys bull:QUEUE:..."""
+
+
+def has_tag(key: bytes) -> bool:
+    return bool(key) and NO_GROUPS.hashed_part(key) != key
 
 
 def shared_segments(names: Iterable[bytes], separator: bytes = COLON) -> list[bytes]:

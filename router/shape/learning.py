@@ -22,12 +22,13 @@ from itertools import accumulate, compress, islice
 from typing import Final
 
 from protocol.settings.key_groups import (
+    EMPTY_KEY_TAG,
     ENCODED_BYTES_MAX,
-    NO_GROUPS,
     RULES_MAX,
     KeyGroups,
     Rule,
     RuleError,
+    has_tag,
     shared_segments,
 )
 from router.shape.key_names import fixed_part
@@ -113,7 +114,7 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
     that use it.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
-    movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
+    movable = {keys: count for keys, count in apart.items() if not any(map(has_tag, keys))}
     configured = tuple(rule.prefix for rule in groups.with_learned(()).rules)
     # Give different prefixes one tag only if no rule for a common prefix helps.
     for propose in (_prefix_rules, _tag_rules):
@@ -145,10 +146,6 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
 
 def _spans(groups: KeyGroups, keys: Keys) -> bool:
     return len({groups.hashed_part(key) for key in keys}) > 1
-
-
-def _has_tag(key: bytes) -> bool:
-    return NO_GROUPS.hashed_part(key) != key
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
@@ -228,7 +225,7 @@ def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
     components: list[Counter[bytes]] = []  # sets of keys used together, with their use counts
     owners: dict[bytes, Counter[bytes]] = {}  # stem -> the component that has its keys
     for keys, count in requests.items():
-        if all(stems[key] for key in keys):
+        if all(stems[key] for key in keys if key):
             joined = Counter(dict.fromkeys(sorted(keys), count))
             used = {id(owners[stems[key]]) for key in keys if stems[key] in owners}
             for component in components:
@@ -257,7 +254,7 @@ def _tag_component(
         part, rule = groups.hashed_part(key), groups.rule_for(key)
         if stems[key].startswith(part) or (rule and rule.tag):
             (ruled if rule else parts)[part] += count
-    parts = ruled or parts
+    parts = Counter([EMPTY_KEY_TAG]) if b"" in keys else ruled or parts
     tag = parts.most_common(1)[0][0] if parts else min(stems[key] for key in keys)
     for stem in sorted({stems[key] for key in keys if groups.hashed_part(key) != tag}):
         yield Rule(stem, tag=tag)

@@ -34,6 +34,7 @@ from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.index_builds import IndexBuilds
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.declarations import Declarations
+from router.worker.scripts.homes import Homes
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.long_merges import LongMerges
@@ -109,15 +110,16 @@ class Host(Barriers):
         self.shard_client = ShardClient(self, self.dispatcher)
         self.transactions = TransactionContext(self, self.shard_client, table, self._copy_bytes_max)
         self.tracking = TrackingSync(self, self.shard_client)
-        self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
-        self.script_homes = self.scripts.homes.templates
+        self.sampler = Sampler(table, self.report_sample, loop.time)
+        homes = Homes(self.sampler.prefixes.note)
+        self.scripts = ScriptHost(self.shard_client, self.new_interpreter, homes)
+        self.script_homes = homes.templates
         self._linkable = frozenset(
             one.id for one in self.table.by_id if F.LINKED in one.flags or one.name in LONG_IF
         )
         self.pipeline_waits = 0  # commands that awaited earlier ones on another shard
         self.confinement = Confinement(table, self.scripts.find)
         self.declarations = Declarations(self, self.scripts)
-        self.sampler = Sampler(table, self.report_sample, loop.time)
         self.batcher = Batcher(self, self.sampler)
         self.blocked = BlockedClients(self, self._try_stepwise)
         self.clients.on_held = self.blocked.hold

@@ -14,9 +14,12 @@ from shardctl.lifecycle.failover import move_primary_away
 from shardctl.lifecycle.upgrade import wait_for_upgrade
 
 
-def restart_with(target: Target, count: int, grace: int, *, asks: bool, as_json: bool) -> float:
-    """State the expected pause and restart with `count` shards. Return the real pause in ms.
+def restart_with(
+    target: Target, count: int, grace: int, *, asks: bool, as_json: bool
+) -> dict[str, Any]:
+    """State the expected pause and restart with `count` shards.
 
+    Return the real "pause_ms", and any "warning" that the split may slow the traffic down.
     Exit if the restart is impossible, is declined or fails.
     """
     request = "SHARDIS", "UPGRADE", str(grace), "SHARDS", str(count)
@@ -30,11 +33,11 @@ def restart_with(target: Target, count: int, grace: int, *, asks: bool, as_json:
         refuse("Nothing was changed.")
     move_primary_away(target)
     with Client(target) as client:
-        client.call_patiently(*request)
+        warning = json.loads(client.call_patiently(*request))["warning"]
     outcome = wait_for_upgrade(target)
     if outcome["state"] != "done":
         refuse(f"The restart failed: {outcome['error']}. Check 'shardctl shards'.")
-    return float(outcome["pause_ms"])
+    return {"pause_ms": float(outcome["pause_ms"]), "warning": warning}
 
 
 def _pause(plan: dict[str, Any]) -> str:

@@ -84,7 +84,7 @@ def shards(
         if was_auto:
             click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
         if action == "add" and wanted == 1 + (number or 1) and not as_json:
-            _show_placement(client)
+            _show_placement(client, _figures(client))
         moved = watch(client, lambda: _moves(client), cancelled, quiet=as_json)
         found = _figures(client)
         has_file = _has_config_file(client)
@@ -107,16 +107,19 @@ def _restart(target: Target, change: int, grace: int, yes: bool, as_json: bool) 
         wanted, was_auto = _figures(client)["shards"] + change, is_auto(client)
     if not wanted:
         refuse("The only shard cannot be removed.")
-    pause_ms = restart_with(target, wanted, grace, asks=not yes, as_json=as_json)
+    outcome = restart_with(target, wanted, grace, asks=not yes, as_json=as_json)
     with Client(target) as client:
-        found, has_file = _figures(client), _has_config_file(client)
+        found, has_file = _figures(client) | outcome, _has_config_file(client)
+        if wanted == 1 + change and not as_json:
+            _show_placement(client, found)
     if found["shards"] != wanted:
         refuse(f"The server restarted with 'shards {found['shards']}'. Check its config file.")
     if was_auto:
         click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
     if as_json:
-        print_json({**found, "moves": [], "pause_ms": pause_ms})
+        print_json({**found, "moves": []})
     else:
+        pause_ms = found["pause_ms"]
         click.echo(f"{wanted} shard{'s' * (wanted != 1)}; clients paused for {pause_ms:.0f} ms")
         click.echo(_how_to_keep(wanted, has_file))
 
@@ -131,11 +134,11 @@ def _has_config_file(client: Client) -> bool:
     return bool(parse_info(str(client.call("INFO", "server"))).get("config_file"))
 
 
-def _show_placement(client: Client) -> None:
+def _show_placement(client: Client, found: dict[str, Any]) -> None:
     """Show what the server has concluded from its traffic, before splitting its only shard."""
     if rules := learned_rules(client):
         click.echo(f"These rules keep related keys on one shard:\n{rules}")
-    if warning := _figures(client).get("warning"):
+    if warning := found.get("warning"):
         advice = "'shardctl doctor' names the keys, and 'shardctl config set shards 1' goes back"
         click.echo(f"Warning: this may be slower than one shard: {warning}. {advice}.", err=True)
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.durable import LOGGED, ours, started
-from tests.support.key_groups import rules_of
+from tests.support.key_groups import fill, rules_of, sample_data
 from tests.support.replicas import PATIENCE_SECONDS, call, info
 from tests.support.resp_client import integer
 from tests.support.shardctl import shardctl
@@ -47,6 +47,27 @@ def test_the_rules_are_shown_and_survive_a_restart_with_another_count(tmp_path):
     with started(ours(tmp_path, *LOGGED, shards=3)) as server:
         assert rules_of(server) == rules
         assert call(server, "EVAL", ADD_JOB, 2, *QUEUE) == integer(len(jobs) + 1)
+
+
+@pytest.mark.parametrize("rules", ["auto", "none"])
+def test_a_split_by_restart_shows_the_rules_or_the_warning(own_server, rules):
+    def enqueue():
+        with contextlib.suppress(OSError, EOFError), server.client(PATIENCE_SECONDS) as client:
+            while not is_over.wait(0.01):
+                client.call("EVAL", ADD_JOB, 2, *QUEUE)
+
+    is_over = threading.Event()
+    server = own_server(shards=1, workers=1, extra=("--key-group", rules))
+    with ThreadPoolExecutor(1) as pool:
+        fill(server, sample_data())
+        pool.submit(enqueue)
+        try:
+            done = shardctl(server, "shards", "add", "--restart", "--yes")
+        finally:
+            is_over.set()
+    assert done.returncode == 0, done
+    assert ("key-group shop:mail: 2  (learned)" in done.stdout) == (rules == "auto")
+    assert ("would depend on other shards" in done.stderr) == (rules == "none")
 
 
 def test_the_operators_rules_and_count_stand_despite_a_warning(tmp_path):

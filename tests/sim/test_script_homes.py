@@ -9,6 +9,7 @@ from tests.sim.sharers import calm_world, keys_of_all_shards
 from tests.sim.test_batching import CALM, Connection, direct, rest, stats
 from tests.sim.test_hot_scripts import run
 from tests.sim.test_script_pipelines import Pipeliner
+from tests.unit.shardctl.diagnosis.test_group_advice import rules
 
 CLIENTS, QUOTA = 8, 50
 
@@ -89,13 +90,25 @@ def test_a_rare_call_that_needs_another_shard_does_not_slow_down_the_rest(comman
     assert stats(client.world)["batches"] == 3
 
 
+def test_doctor_sees_the_keys_of_each_call_and_not_of_its_batch():
+    world = calm_world(1, replace(CALM, workers=1))
+    text = "redis.call('incr', '%s:'..ARGV[1]..':a') return redis.call('incr', '%s:'..ARGV[1])"
+
+    def calls(client):
+        name = ("cart", "user")[client % 2]
+        return [("EVAL", text % (name, name), 0, 100 * client + number) for number in range(50)]
+
+    run(world, CLIENTS, 4 * QUOTA, calls)
+    assert rules(world.workers[0].host.sampler.prefixes) == ["cart: 2", "user: 2"]
+
+
 def test_a_template_counts_only_while_samples_confirm_it():
-    homes = Homes()
+    homes = Homes(lambda *_: None)
 
     def after(keys, *arguments):
         while not homes.should_sample(b"s"):
             pass
-        homes.learn([[b"EVAL", b"s", b"0", *arguments]], keys)
+        homes.learn([b"EVAL", b"s", b"0", *arguments], keys)
         return homes.templates.get(hash(b"s"))
 
     assert after([b"v1:77"], b"77", b"1") is None  # the second argument matches by chance

@@ -234,7 +234,10 @@ async def shardis_upgrade(
         case _:
             raise CommandError(SYNTAX)
     upgrade.begin(grace, count)
-    call.reply.ok()
+    if count:
+        _reply_json(call.reply, {"warning": placement.warning})
+    else:
+        call.reply.ok()
 
 
 def _restart_count(call: Call, config: Config, acl: Acl, number: bytes) -> int:

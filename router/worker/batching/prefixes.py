@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Final
 
-from protocol.settings.key_groups import NO_GROUPS, shared_segments
+from protocol.settings.key_groups import has_tag, shared_segments
 
 TRACKED_MAX: Final = 256
 REPORTED_MAX: Final = 16
@@ -56,7 +56,7 @@ class PrefixCounts:
         `requests` is the sample's weight: the number of requests that it represents.
         """
         names = {key[:KEY_BYTES_MAX] for key in keys}
-        if len(names) < 2 or any(NO_GROUPS.hashed_part(name) != name for name in names):
+        if len(names) < 2 or any(map(has_tag, names)):
             return  # a rule does not override hash tags
         self._keep(names, requests)
         segments = shared_segments(names)
@@ -111,12 +111,14 @@ class PrefixCounts:
         it, has accessed. The sample stands for `requests` requests. If the batch `is_mixed` from
         different scripts, only keys that begin like a declared one count.
         """
+        if not declared:
+            return  # its own keys show only outside a batch (router/worker/scripts/homes.py)
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
         if is_mixed:
             families = {key.partition(b":")[0] for key in declared}
             candidates = [key for key in candidates if key.partition(b":")[0] in families]
-        if declared and candidates:
+        if candidates:
             # Some keys may belong to other scripts, so keep only the closest match.
             candidates = [max(candidates, key=lambda key: len(shared_segments([key, declared[0]])))]
         self.note([*declared, *candidates], requests)

@@ -11,7 +11,7 @@ A template is only a hint. If it is wrong, the shard returns the script.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
@@ -39,9 +39,13 @@ class Samples:
 
 
 class Homes:
-    """The templates of one worker. A script is named by its text, digest or function name."""
+    """The templates of one worker. A script is named by its text, digest or function name.
 
-    def __init__(self) -> None:
+    `report` gets the keys of each sample, and about how many calls it stands for.
+    """
+
+    def __init__(self, report: Callable[[Collection[bytes], int], None]) -> None:
+        self._report = report
         self.templates: dict[int, Template] = {}  # the confirmed ones, by the hash of the name
         self._samples: dict[int, Samples] = {}
 
@@ -66,30 +70,27 @@ class Homes:
         samples = self._samples.get(hash(name))
         return samples is not None and samples.is_due
 
-    def learn(self, calls: list[list[bytes]], keys: Collection[bytes]) -> None:
-        """Note that these calls of one script have together used `keys`."""
-        name = hash(calls[0][1])
+    def learn(self, args: list[bytes], keys: Collection[bytes]) -> None:
+        """Note that the call `args` has used `keys`."""
+        name = hash(args[1])
         if (samples := self._samples.get(name)) is None:
             return
+        self._report(keys, FIRST_SAMPLES if samples.taken < FIRST_SAMPLES else SAMPLE_EVERY)
         samples.taken += 1
         samples.is_due = False
         if not keys:
             return
-        if samples.candidate is not None and _predicts(samples.candidate, calls, keys):
+        if samples.candidate is not None and _predicts(samples.candidate, args, keys):
             self.templates[name] = samples.candidate
             return
         self.templates.pop(name, None)
-        key = min(keys, key=len)[:KEY_BYTES_MAX]
-        # The key probably belongs to the call that has the most bytes in common with it.
-        searched = slice(FIRST_ARGUMENT, FIRST_ARGUMENT + ARGUMENTS_MAX)
-        user = max(calls, key=lambda args: sum(len(arg) for arg in args[searched] if arg in key))
-        samples.candidate = template_of(key, user)
+        samples.candidate = template_of(min(keys, key=len)[:KEY_BYTES_MAX], args)
 
 
-def _predicts(template: Template, calls: list[list[bytes]], keys: Collection[bytes]) -> bool:
-    last = max((part for part in template if isinstance(part, int)), default=0)
-    slots = {key_slot(key_from(template, args)) for args in calls if last < len(args)}
-    return slots.issuperset(map(key_slot, keys))
+def _predicts(template: Template, args: list[bytes], keys: Collection[bytes]) -> bool:
+    if any(isinstance(part, int) and part >= len(args) for part in template):
+        return False
+    return {key_slot(key_from(template, args))} == set(map(key_slot, keys))
 
 
 def key_from(template: Template, args: list[bytes]) -> bytes:

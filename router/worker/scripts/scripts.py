@@ -91,14 +91,14 @@ class ScriptHost:
     """
 
     def __init__(
-        self, shard_client: ShardClient, new_interpreter: Callable[[], HostedScripts]
+        self, shard_client: ShardClient, new_interpreter: Callable[[], HostedScripts], homes: Homes
     ) -> None:
         self.shard_client = shard_client
         self.new_interpreter = new_interpreter
         self.idle: list[HostedScripts] = []
         self.places = asyncio.Semaphore(INTERPRETERS_MAX)
         self.profiles: OrderedDict[int, Profile] = OrderedDict()
-        self.homes = Homes()
+        self.homes = homes
         self.interpreters: list[HostedScripts] = []  # all of them, idle or not
         self.refused_writes: bytes | None = None  # the error for writes while they are refused
         self.refused_data: bytes | None = None
@@ -155,7 +155,9 @@ class ScriptHost:
     ) -> tuple[list[list[bytes]], int]:
         if profile.backoff:
             profile.backoff -= 1
-        elif not profile.needs_server and not shards.dispatcher.is_full:
+        elif not (
+            profile.needs_server or shards.dispatcher.is_full or self.homes.awaits_sample(args[1])
+        ):
             found = peek_followers(shards.session, command.id, args[1], profile.group_size - 1)
             if found[0] and not shards.context.copy_budget.is_near_oom:
                 return found
@@ -272,7 +274,8 @@ class ScriptHost:
         scripts.calls_all = bool(shards.settings.get("disable-deny-scripts", False))
         scripts.refused_writes = self.refused_writes
         scripts.refused_data = self.refused_data
-        calls, earlier_keys = group, log.keys() if self.homes.awaits_sample(script) else None
+        is_sample = len(group) == 1 and self.homes.awaits_sample(script)
+        calls, earlier_keys = group, log.keys() if is_sample else None
         try:
             if command.script is ScriptBy.FUNCTION:
                 scripts.require_library(source, group[0][1])
@@ -293,7 +296,7 @@ class ScriptHost:
                 scripts.flush()
             self.idle.append(scripts)
         if earlier_keys is not None:
-            self.homes.learn(group, log.keys() - earlier_keys)
+            self.homes.learn(group[0], log.keys() - earlier_keys)
         return replies
 
     async def find(self, digest: bytes) -> tuple[bytes | None, set[int]]:

@@ -10,6 +10,7 @@ from uuid import UUID
 import pytest
 
 from protocol.settings.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule
+from protocol.slots import key_slot
 from router.shape import learning
 from router.shape.key_names import fixed_part
 from router.shape.learning import LEARNED_MAX, SMALL_BYTES, SUPPORT_MIN, learn_groups
@@ -220,3 +221,9 @@ def test_a_few_requests_do_not_put_most_load_in_one_slot(kind, pairs, reads, dis
     requests += [Request(Kind.SPLIT, (b"hot:%d" % (n % distinct),)) for n in range(reads)]
     requests += [Request(Kind.SPLIT, (b"k:%d" % n,)) for n in range(1000 - len(requests))]
     assert bool(learn_groups(sample(requests), NO_GROUPS)) == is_learned
+
+
+def test_keys_join_an_empty_one_as_django_cacheops_declares_it():
+    flows = [one._replace(keys=(b"", *one.keys)) for one in script("q:@a schemes:t conj:t:id=@b")]
+    groups = learn_groups(sample(cache(), flows), BUILT_IN)
+    assert set(map(key_slot, slots(groups, "q:@a schemes:t conj:t:id=@b"))) == {key_slot(b"")}
