@@ -35,3 +35,11 @@ class StatusBoard:
     """The number of connected replicas, including those that are still syncing."""
     changed_at: memoryview = field(default_factory=lambda: shared_words(1))
     """When the status last changed, in monotonic ns. INFO data cached before then is outdated."""
+    peak_memory: memoryview = field(default_factory=lambda: shared_words(1))
+    """The highest used_memory that the router or a worker has seen."""
+
+    def note_memory(self, used: int) -> int:
+        """Record a reading of used_memory, and return the peak. A concurrent one may be lost."""
+        if used > self.peak_memory[0]:
+            self.peak_memory[0] = used
+        return max(self.peak_memory[0], used)

@@ -75,6 +75,14 @@ def test_rapid_calls_of_info_memory_show_the_clients_own_writes(clients) -> None
     assert client.call("CONFIG", "SET", "maxmemory-policy", "noeviction") == OK
 
 
+def test_a_brief_peak_of_memory_is_remembered(clients) -> None:
+    ask = "INFO", "memory"
+    size = int(info(clients[0], "memory")["used_memory_peak"]) + (1 << 20)
+    calls = [*[ask] * 2 * BURST, ("SETRANGE", "brief", size, "x"), ask, ("DEL", "brief")]
+    peak = int(fields_of(clients[0].pipeline(calls)[-2])["used_memory_peak"])
+    assert size < peak <= int(info(clients[-1], "memory", "server")["used_memory_peak"])
+
+
 @pytest.mark.parametrize("resp", [2, 3])
 def test_the_worker_and_the_router_give_the_same_replies(server: Shardis, resp: int) -> None:
     with server.client(resp=resp) as client:

@@ -9,6 +9,7 @@ from itertools import count
 import pytest
 
 from persistence.files.mode_file import Mode, ModeRecord, remember_mode, use_mode
+from router.common.info import SECTIONS
 from router.shape.trial import History
 from shardctl.common.client import Client, Target
 from shardctl.diagnosis.doctor import examine
@@ -114,6 +115,7 @@ def check_that_learned_rules_are_private(server):
         client.call("ACL", "SETUSER", "exporter", "on", "nopass", "+@all", "-psync")
         client.call("AUTH", "exporter", "any")
         replies = client.pipeline([*questions, ("REPLCONF", "shape", "?")])
+        replies += client.pipeline([("INFO", name) for name in SECTIONS])
         replies += client.pipeline([("MULTI",), *questions[:2], ("EXEC",)])
         assert not any(b"jobs.mail" in reply for reply in replies)
         assert b"groups:bull:=2\r\nshardis_key_groups_hidden:1\r\n" in replies[0]

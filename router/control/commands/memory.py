@@ -40,7 +40,7 @@ async def memory_fields(
     """
     workers, shards = await stats.fanout.ask_both({"op": "stats"})
     used = total(shards, "used_memory")
-    stats.peak_memory = max(stats.peak_memory, used)
+    peak = stats.supervisor.plan.status_board.note_memory(used)
     startup = total(shards, "startup_memory")
     overhead = total(shards, "overhead_memory")
     clients = total(workers, "client_bytes")
@@ -54,7 +54,7 @@ async def memory_fields(
     status = await replication.status(drain=False)
     backlog, of_replicas = status.buffer_bytes(config["repl-backlog-size"])
     result: dict[str, int | float] = {
-        "peak.allocated": stats.peak_memory,
+        "peak.allocated": peak,
         "total.allocated": used,
         "startup.allocated": startup,
         "replication.backlog": backlog,
@@ -72,7 +72,7 @@ async def memory_fields(
         "keys.bytes-per-key": max(used - startup, 0) // keys if keys else 0,
         "dataset.bytes": dataset,
         "dataset.percentage": dataset * 100 / max(used - startup, 1),
-        "peak.percentage": used * 100 / max(stats.peak_memory, 1),
+        "peak.percentage": used * 100 / max(peak, 1),
         "allocator.allocated": allocated,
         "allocator.active": active,
         "allocator.resident": active,

@@ -39,7 +39,7 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
     peak = used  # no peak is tracked per node
     if figures.node is None:
         resident += stats.resident.total([own_process_stats()])
-        peak = stats.peak_memory = max(stats.peak_memory, used)
+        peak = stats.supervisor.plan.status_board.note_memory(used)
     backlog, of_replicas = figures.replication.buffer_bytes(config["repl-backlog-size"])
     pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")
     usage = usage_fields(used, peak, overhead, startup)

@@ -67,7 +67,6 @@ class ServerStats:
         self.samples = Samples(fanout.ask, self.supervisor.plan.status_board.counts)
         self.resident = ResidentMemory()
         STATED.usage = lambda: self._resident_bytes(config)
-        self.peak_memory = 0
         self.functions = 0, 0  # the last known numbers of libraries and functions
         self.denials = Denials()  # ACL denials of aliased commands
         self.commands: dict[str, list[int]] = {}  # same format as in stats.ProcessStats
@@ -119,7 +118,8 @@ class ServerStats:
             self.node_rates = [self.rates_of(shard) for shard in shards]
             for rates in (self.rates, self.replication_rates, *self.node_rates):
                 rates.sample()
-            self.peak_memory = max(self.peak_memory, self.supervisor.plan.page.total("used_memory"))
+            plan = self.supervisor.plan
+            plan.status_board.note_memory(plan.page.total("used_memory"))
 
     async def command_histograms(self, needed: Freshness) -> dict[str, Histogram]:
         """Return each command's latency histogram, summed over all processes.

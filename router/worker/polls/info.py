@@ -62,7 +62,7 @@ class InfoView:
         self._template = self._build({}, {}) if not self._remote else Template((), {})
         # Some caches send INFO memory with each write. Its usage comes from shared memory then.
         self._is_memory = self._names == ["memory"]
-        self._memory: MemoryView | None = None  # made from the template when it is first reused
+        self._memory: MemoryView | None = None  # made from the template once that may lag
         self._collected_at = 0
         self._complete_at = 0  # the stats include all commands that this worker answered until then
         self._errors = self._health = self._other_calls = -1
@@ -115,7 +115,8 @@ class InfoView:
 
     def text(self) -> bytes:
         if self._memory is not None:
-            return self._memory.text(self._counts.used_memory(self._boot.page.shards))
+            used = self._counts.used_memory(self._boot.page.shards)
+            return self._memory.text(used, self._boot.status_board.note_memory(used))
         return self._template.fill()
 
     async def refresh(self, active_at: int, lag_ns: int) -> None:
@@ -152,7 +153,7 @@ class InfoView:
         sections: Sections = await self._sources.ask_router(request)
         own = sections["workers"].get(self._boot.index, {})
         self._template = self._build(sections["texts"], self._live(sections, own))
-        self._memory = None
+        self._memory = MemoryView(self._template.fill()) if self._is_memory and lag_ns else None
         self._collected_at, self._health = sections["collected_at"], health
         self._errors = own.get("errors", self._count_errors())
         self._other_calls = own["processed"] - own["info_calls"] if own.get("info_calls") else -1

@@ -7,17 +7,16 @@ from typing import Final
 
 from router.common.info import usage_fields
 
-BASES: Final = re.compile(rb"used_memory_(?:peak|overhead|startup):(\d+)")
+BASES: Final = re.compile(rb"used_memory_(?:overhead|startup):(\d+)")
 
 
 class MemoryView:
     def __init__(self, text: bytes) -> None:
-        self._peak, self._overhead, self._startup = map(int, BASES.findall(text))
+        self._overhead, self._startup = map(int, BASES.findall(text))
         names = "|".join(name for name, _ in usage_fields(0, 0, 0, 0))
         escaped = text.decode().replace("%", "%%")
         self._format = re.sub(rf"\n({names}):[^\r]*", r"\n\1:%s", escaped)
 
-    def text(self, used: int) -> bytes:
-        self._peak = max(self._peak, used)
-        fields = usage_fields(used, self._peak, self._overhead, self._startup)
+    def text(self, used: int, peak: int) -> bytes:
+        fields = usage_fields(used, peak, self._overhead, self._startup)
         return (self._format % tuple([value for _, value in fields])).encode()

@@ -108,7 +108,7 @@ class Polls:
         that this worker cannot answer is forwarded to the router.
         """
         now = time.monotonic_ns()
-        if command.id != self._role_id and _must_hide_groups(session):
+        if _must_hide_groups(session) and self._may_show_groups(command, args):
             self._delegate_info(session, command, args)
             return
         if command.id == self._config_id:
@@ -132,6 +132,11 @@ class Polls:
         elapsed = time.monotonic_ns() - now
         self._host.dispatcher.count_call(session, command.id, elapsed, args, reply)
         answer_now(session, reply)
+
+    def _may_show_groups(self, command: Command, args: list[bytes]) -> bool:
+        if command.id == self._info_id:
+            return "server" in chosen_sections(args[1:])
+        return command.id == self._config_id
 
     def _delegate(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Forward `command` to the router, instead of answering it from this worker's cache."""
