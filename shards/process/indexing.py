@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 SHARE: Final = 1 / 2
 """The share of a busy shard's time. Queries wait for index builds."""
+SLICE_SECONDS_MIN: Final = 0.001
+"""Longer than for other work, because each slice ends by checking the memory of all builds."""
 GATHER_SECONDS: Final = 0.001
 """The delay before indexing a change, so that repeated changes to a key are indexed once."""
 EXPIRY_WAIT_SECONDS_MAX: Final = 1.0
@@ -134,7 +136,7 @@ class Indexing:
         if not has_backlog:
             self._pace.skip()
         self._executor.use_expiry_time()
-        has_more = catalog.run_slice(self._pace.begin())
+        has_more = catalog.run_slice(self._pace.begin(SLICE_SECONDS_MIN))
         self._runner.refresh_time()
         self._page.set_index_builds(self._shard, catalog.build_mask())
         if not self.is_frozen():
