@@ -1,7 +1,7 @@
-"""Tests upgrading a Sentinel group from releases 0.3.0 and 0.4.0 while clients write to it.
+"""Tests upgrading a Sentinel group from releases 0.3.0, 0.4.0 and 0.6.0 while clients write to it.
 
 After an upgrade from 0.3.0, min-sync-replicas is turned on. The releases are built from the git
-history, unless SHARDIS_GROUP_RELEASE (0.3.0) or SHARDIS_GROUP_RELEASE_0_4 names a built tree.
+history, unless SHARDIS_GROUP_RELEASE (0.3.0), SHARDIS_GROUP_RELEASE_0_4 or _0_6 names a built tree.
 """
 
 from __future__ import annotations
@@ -29,6 +29,12 @@ def released(tmp_path_factory):
 def released_0_4(tmp_path_factory):
     built = os.environ.get("SHARDIS_GROUP_RELEASE_0_4")
     return Path(built) if built else build("e6da64d3", tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="module")
+def released_0_6(tmp_path_factory):
+    built = os.environ.get("SHARDIS_GROUP_RELEASE_0_6")
+    return Path(built) if built else build("572bbd0a", tmp_path_factory.mktemp("released"))
 
 
 def restart(run, machine):
@@ -115,3 +121,21 @@ def test_a_group_of_0_4_keeps_its_guarantee_and_gets_one_id(tmp_path, released_0
         run.check()
         run.step("lost_volume")
         poll(lambda: ids() == before, what=ids)
+
+
+@pytest.mark.parametrize(
+    ("upgrade", "order"), [(restart, (0, 1, 2)), (upgrade_live, (2, 1, 0))], ids=["restart", "live"]
+)
+def test_a_group_of_0_6_keeps_its_guarantee_and_its_id(tmp_path, released_0_6, upgrade, order):
+    with trial(tmp_path, tree=released_0_6) as run:
+        group_id = run.primary.info()["group_id"]
+        for count, machine in enumerate(run.group.machines[at] for at in order):
+            run.note(f"upgrade {machine}, with primary {run.primary}")
+            machine.install(TREE)
+            upgrade(run, machine)
+            run.settle()
+            run.clients.await_writes()
+            if count == 1:
+                run.step("crash")  # an election among both versions
+        run.check()
+        assert {one.info()["group_id"] for one in run.group.machines} == {group_id}
