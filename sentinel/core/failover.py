@@ -136,9 +136,14 @@ def _promote(state: State, group: Group, failover: Failover) -> None:
     assert chosen is not None
     ordered_at = failover.ordered_at.get(chosen, NEVER)
     has_withdrawn = chosen.asks_sentinels and chosen.replication.priority == 0
-    if chosen.replication.is_blank or has_withdrawn:
+    is_blank = chosen.replication.is_blank
+    is_promoted = chosen.role == "master" and NEVER < ordered_at <= chosen.reported_at
+    # shardis reports its new role before its new replication IDs. Without keys, it looks like a
+    # restarted server in between, but a restart would have closed our connection.
+    is_switching = is_promoted and chosen.link.dialed_at <= ordered_at
+    if (is_blank and not is_switching) or has_withdrawn:
         _abort(state, group, "no-good-slave")
-    elif chosen.role == "master" and NEVER < ordered_at <= chosen.reported_at:
+    elif is_promoted and not is_blank:
         _commit(state, group, failover, chosen)
     elif state.now - failover.stage_since > group.policy.failover_timeout:
         _abort(state, group, "slave-timeout")

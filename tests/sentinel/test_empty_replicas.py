@@ -51,6 +51,41 @@ def test_a_replica_that_loses_its_data_after_the_selection_is_not_promoted():
     assert chosen.upstream == primary.port
 
 
+@pytest.mark.parametrize(
+    ("then", "event"),
+    [
+        ("reports its history", "+promoted-slave"),
+        ("stays blank", "-failover-abort-slave-timeout"),
+        ("restarts", "-failover-abort-no-good-slave"),
+    ],
+)
+def test_a_promoted_server_without_keys_gets_time_to_report_its_history(then, event):
+    world = World()
+    primary, chosen, other = world.servers
+    execute = chosen.execute
+
+    def proceed():
+        if then == "restarts":
+            chosen.kill()
+            chosen.start()
+        elif then == "reports its history":
+            chosen.extra_info = ("# Keyspace", f"master_replid2:{'1' * 40}")
+
+    def promote_slowly(socket, words):
+        if words[0] == "SLAVEOF":
+            vars(chosen).update(execute=execute, extra_info=EMPTY)
+            world.later(1500, proceed)
+        return execute(socket, words)
+
+    chosen.execute = promote_slowly
+    primary.kill()
+    other.kill()
+    world.until(lambda: chosen.upstream is None)
+    world.run(5000)
+    ends = "+promoted-slave", "-failover-abort-slave-timeout", "-failover-abort-no-good-slave"
+    assert [one for one in ends if world.seen(one)] == [event]
+
+
 def test_the_priority_is_0_without_keys_or_a_sync():
     nowhere = ("127.0.0.1", str(free_port()))
     options = ("--replicaof", *nowhere, "--shard-loss-policy", "continue")

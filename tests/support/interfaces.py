@@ -181,7 +181,6 @@ def two_servers(folder):
 def group(folder):
     with contextlib.closing(Demo(folder, free_ports(3))) as demo:
         (primary,) = demo.start(["primary"], *SERVER)
-        primary.call("SET", "a", 1)
         (replica,) = demo.start(["replica"], *SERVER, f"replicaof 127.0.0.1 {primary.port}")
         demo.wait_for(replica, ("INFO", "replication"), "master_link_status:up")
         (sentinel,) = demo.start(["sentinel"], f"sentinel monitor main 127.0.0.1 {primary.port} 1")
