@@ -20,6 +20,8 @@ from tests.swarm.nodes import until
 PROCESSES = default_workers() + 2, max(default_shards(), 2) + 2, footprint.PROCESS_BYTES
 LIMIT = footprint.overhead_bytes(*PROCESSES) + footprint.resident((SIZE_MB << 20) * 10 // 9)
 SIZING = {"memory-limit": LIMIT, "maxmemory": footprint.advised_maxmemory(LIMIT, *PROCESSES)}
+# As the manual advises. Loading gigabytes takes longer than the default soft limit's minute.
+SIZING["client-output-buffer-limit"] = "replica 256mb 0 0"
 
 
 class Round(contextlib.ExitStack):
