@@ -43,7 +43,7 @@ SUPPORT_MIN: Final = 3
 NAMED_GROUPS_MAX: Final = 4
 """The most prefixes of one family, such as `user:7:` and `user:8:`, that get a rule each.
 
-If a family has more prefixes, one rule for all of them is a candidate too.
+If a family has more prefixes, or only rare ones, one rule for all of them is a candidate too.
 """
 STEM_SHARE: Final = 1 / 4
 """A stem grows by a word if this share of its keys continue with that word."""
@@ -208,7 +208,7 @@ def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
         )
         if named:
             ranked.append((sum(n for _, n in common), depth, named))
-        if len(names) > NAMED_GROUPS_MAX:
+        if len(names) > NAMED_GROUPS_MAX or (len(names) > 1 and not named):
             shared = shared_segments(names, separator)
             prefix = fixed_part(separator.join(shared) + separator) if shared else word
             ranked.append((names.total(), depth, (Rule(prefix, depth, separator),)))

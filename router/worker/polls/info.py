@@ -61,7 +61,7 @@ class InfoView:
         self._replication = self._keyspace = b""
         self._template = self._build({}, {}) if not self._remote else Template((), {})
         # Some caches send INFO memory with each write. Its usage comes from shared memory then.
-        self._is_memory = self._names == ["memory"]
+        self.is_memory = self._names == ["memory"]
         self._memory: MemoryView | None = None  # made from the template once that may lag
         self._collected_at = 0
         self._complete_at = 0  # the stats include all commands that this worker answered until then
@@ -91,7 +91,7 @@ class InfoView:
             or (self._is_detailed and not (lag_ns and self._only_info_has_run()))
         ):
             return False
-        if self._is_memory and lag_ns:
+        if self.is_memory and lag_ns:
             self._memory = self._memory or MemoryView(self._template.fill())
             return True
         return not self._has_stats or (
@@ -153,7 +153,7 @@ class InfoView:
         sections: Sections = await self._sources.ask_router(request)
         own = sections["workers"].get(self._boot.index, {})
         self._template = self._build(sections["texts"], self._live(sections, own))
-        self._memory = MemoryView(self._template.fill()) if self._is_memory and lag_ns else None
+        self._memory = MemoryView(self._template.fill()) if self.is_memory and lag_ns else None
         self._collected_at, self._health = sections["collected_at"], health
         self._errors = own.get("errors", self._count_errors())
         self._other_calls = own["processed"] - own["info_calls"] if own.get("info_calls") else -1

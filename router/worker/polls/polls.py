@@ -42,6 +42,9 @@ EXACT_HANDSHAKE_NS: Final = 500_000_000
 """Clients such as ioredis begin each connection with INFO. A token bucket of this size and refill
 interval, divided among the workers, limits how many of those calls get fresh stats.
 """
+EXACT_MEMORY_POLLS_MAX: Final = 256
+EXACT_MEMORY_POLL_NS: Final = 50_000_000
+"""The same for INFO memory, which caches such as Symfony's send with each write."""
 TOPICS_MAX: Final = 64
 CACHED_ARGUMENT_BYTES_MAX: Final = 1024
 
@@ -64,6 +67,19 @@ class Topic:
     view: InfoView | None  # None for ROLE
     waiting: list[Poll] = field(default_factory=list)
     is_refreshing: bool = False
+
+
+@dataclass(slots=True)
+class TokenBucket:
+    size: int
+    refill_ns: int
+    full_at: int = 0
+
+    def take(self, tokens: int, now: int) -> bool:
+        if self.full_at - now > self.size * self.refill_ns:
+            return False
+        self.full_at = max(self.full_at, now) + tokens * self.refill_ns
+        return True
 
 
 class Polls:
@@ -99,7 +115,8 @@ class Polls:
         self._last_ns = self._count = 0  # time of the last INFO or reply; count of rapid polls
         self._may_lag = False
         self._page = boot.page
-        self._bucket_full_at = 0
+        self._handshakes = TokenBucket(EXACT_HANDSHAKES_MAX, EXACT_HANDSHAKE_NS)
+        self._memory_polls = TokenBucket(EXACT_MEMORY_POLLS_MAX, EXACT_MEMORY_POLL_NS)
 
     def start(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start answering an INFO, ROLE or CONFIG GET.
@@ -119,6 +136,8 @@ class Polls:
                 self._delegate_info(session, command, args)
                 return
             active_at, lag_ns = (0, 0) if topic.view is None else self._note(session, args, now)
+            if topic.view is not None and topic.view.is_memory and not lag_ns:
+                lag_ns = 0 if self._memory_polls.take(self._page.workers, now) else LAG_NS_MAX
             reply = self._reply_now(topic.view, session, now, active_at, lag_ns)
             if reply is None:
                 topic.waiting.append(Poll(session, command, args, active_at, lag_ns))
@@ -196,7 +215,8 @@ class Polls:
         client, requests, active_at = self._seen.get(slot, (0, 0, 0))
         is_first = client != session.id
         has_run = slot in self.hosted or requests_of(session) != (0 if is_first else requests)
-        if is_first and not has_run and len(args) == 1 and not self._take_token(now):
+        is_handshake = is_first and not has_run and len(args) == 1
+        if is_handshake and not self._handshakes.take(self._page.workers, now):
             self._seen[slot] = session.id, 0, now
             return 0, HANDSHAKE_LAG_NS_MAX
         # Advance the time only if the client has run another command since its last INFO.
@@ -205,13 +225,6 @@ class Polls:
             active_at = now
             self._seen[slot] = session.id, requests_of(session), now
         return active_at, LAG_NS_MAX if self._may_lag else 0
-
-    def _take_token(self, now: int) -> bool:
-        if self._bucket_full_at - now > EXACT_HANDSHAKES_MAX * EXACT_HANDSHAKE_NS:
-            return False
-        cost_ns = EXACT_HANDSHAKE_NS * self._page.workers
-        self._bucket_full_at = max(self._bucket_full_at, now) + cost_ns
-        return True
 
     def _reply_now(
         self, view: InfoView | None, session: Session, now: int, active_at: int, lag_ns: int

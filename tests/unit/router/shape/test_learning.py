@@ -227,3 +227,10 @@ def test_keys_join_an_empty_one_as_django_cacheops_declares_it():
     flows = [one._replace(keys=(b"", *one.keys)) for one in script("q:@a schemes:t conj:t:id=@b")]
     groups = learn_groups(sample(cache(), flows), BUILT_IN)
     assert set(map(key_slot, slots(groups, "q:@a schemes:t conj:t:id=@b"))) == {key_slot(b"")}
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+def test_a_few_sampled_users_do_not_share_one_slot(count):
+    keys = [(b"limit:%d:a" % number, b"limit:%d:b" % number) for number in range(count)]
+    traffic = sample([Request(Kind.DEPENDENT, one) for one in keys])
+    assert learn_groups(traffic, NO_GROUPS).arguments() == ["limit: 2"]
