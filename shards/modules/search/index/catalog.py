@@ -449,7 +449,9 @@ class Catalog:
         Call this outside any command. Each kind of work may take about `seconds`, so the whole call
         can take a few times that.
         """
-        has_more = self.follower.run_slice(seconds)
+        # An oversized build cannot be stopped before its transaction ends, so it waits for that.
+        waits = self.follower.may_roll_back and self._oversized_build() is not None
+        has_more = self.follower.run_slice(seconds, may_scan=not waits) or waits
         touched, until = self.follower.touched, monotonic() + seconds
         self._sweep_cursors()
         self._working |= touched

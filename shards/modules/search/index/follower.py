@@ -514,7 +514,7 @@ class Follower:
                     pass
         return True
 
-    def run_slice(self, seconds: float) -> bool:
+    def run_slice(self, seconds: float, *, may_scan: bool = True) -> bool:
         """Do one time slice of background indexing. Return whether work remains.
 
         Each kind of work, such as changed keys, expiries or scans, may take about `seconds`.
@@ -545,7 +545,7 @@ class Follower:
         if self._shared and monotonic() >= min(self._burst_ends, self._shared_starts_by):
             self._shared = None
         scans = [scan for scan in self._scans if scan is not self._shared]
-        if scans and not self.is_paused:
+        if scans and may_scan and not self.is_paused:
             self._turn = (self._turn + 1) % len(scans)
             is_done = self._run_scan(scans[self._turn], monotonic() + seconds)
             has_more |= not is_done or len(scans) > 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shards.execution.undo.undo import Undo
 from shards.modules.search.index.build_limit import BuildLimit
 from tests.support.search import SearchShard
 
@@ -44,3 +45,19 @@ def test_setting_maxmemory_resumes_a_build_that_the_container_stopped(shard, mon
     runner.set_memory_limit(1 << 30, runner.context.settings.maxmemory_policy, 5, 10)
     shard.catalog.resume_builds()
     assert shard.found("new") == {"a"}
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_an_oversized_build_does_not_finish_inside_its_transaction(monkeypatch, is_full):
+    shard = SearchShard()
+    shard.ask("HSET a n 1")
+    undo = Undo(shard.shard.keyspace)
+    undo.begin()
+    shard.ask("FT.CREATE i SCHEMA n NUMERIC")
+    set_full(monkeypatch, is_full)
+    for _ in range(10):
+        shard.catalog.run_slice(1)
+    assert shard.catalog.follower.is_scanning == is_full
+    undo.forget()
+    shard.catalog.run_slice(0)
+    assert shard.catalog.stopped() == [b"i"] * is_full
