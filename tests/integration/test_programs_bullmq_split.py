@@ -25,7 +25,7 @@ def test_no_job_is_lost_and_the_queue_stays_on_one_shard(packages, tmp_path, mon
         assert done.returncode == 0, done
         assert "key-group store:jobs: 2  (learned)" in done.stdout
         await_jobs(log, "confirmed")
-        before = info(server, "everything")["dependent_requests"]
+        before = info(server, "batching")["dependent_requests"]
         await_jobs(log, "confirmed")
-        assert info(server, "everything")["dependent_requests"] == before
+        assert info(server, "batching")["dependent_requests"] == before
     assert not {"error", "refused", "failed"} & set(log.read_text().split())
