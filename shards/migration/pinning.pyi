@@ -3,6 +3,8 @@ from typing import final
 
 from shards.keyspace.keyspace import Keyspace
 
+PENDING_WALKED_MAX: int
+
 @final
 class PinnedPages:
     def __new__(cls, keyspace: Keyspace) -> PinnedPages: ...

@@ -23,7 +23,7 @@ from shards.types.idtree cimport IdNode, IdTree, idnode_entries
 from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
 from shards.types.quicklist cimport Quicklist, QuicklistNode
 from shards.types.scoretree cimport Page, Zset
-from shards.types.stream cimport Group, NamePlace, Stream, names_next
+from shards.types.stream cimport Consumer, Group, NamePlace, Pending, Stream, names_next
 
 cdef extern from "<unistd.h>":
     void *sbrk(intptr_t)
@@ -44,6 +44,8 @@ cdef struct Pages:
     uint8_t *is_pinned
     uint64_t pinned
     uint64_t other_bytes        # outside the heap, or assumed
+
+PENDING_WALKED_MAX = 1 << 20    # of one stream, and its consumers, which take a single step
 
 cdef int JSON_TYPE = BY_NAME["ReJSON-RL"].number
 
@@ -115,16 +117,40 @@ cdef void pin_nodes(Pages *pages, const IdTree *tree) noexcept:
         leaf = leaf.next
 
 
+cdef void pin_group(Pages *pages, const Group *group) noexcept:
+    cdef NamePlace place = NamePlace(0, 0)
+    cdef const Consumer *consumer
+    cdef const IdNode *leaf = group.pending.first
+    cdef uint32_t i
+    while leaf != NULL:
+        pin(pages, leaf)
+        for i in range(leaf.count):
+            pin_range(pages, idnode_entries(leaf)[i].value, sizeof(Pending))
+        leaf = leaf.next
+    for _ in range(group.consumers.count):
+        consumer = <const Consumer *>names_next(&group.consumers, &place)
+        pin(pages, consumer)
+        leaf = consumer.pending.first
+        while leaf != NULL:
+            pin(pages, leaf)
+            leaf = leaf.next
+
+
 cdef void pin_stream(Pages *pages, const Stream *stream) noexcept:
     cdef NamePlace place = NamePlace(0, 0)
-    cdef uint64_t size = stream.pending * PENDING_BYTES
+    cdef uint64_t consumers, seen = 0, seen_max = PENDING_WALKED_MAX
     cdef const Group *group
     pin_nodes(pages, &stream.nodes)
     for _ in range(stream.groups.count):
         group = <const Group *>names_next(&stream.groups, &place)
         pin(pages, group)
-        size += <uint64_t>group.consumers.count * CONSUMER_BYTES
-    pages.other_bytes += size * SCATTER_FACTOR
+        consumers = group.consumers.count
+        seen += group.pending.count + consumers
+        if seen <= seen_max:
+            pin_group(pages, group)
+        else:
+            pages.other_bytes += SCATTER_FACTOR * (
+                group.pending.count * PENDING_BYTES + consumers * CONSUMER_BYTES)
 
 
 cdef void pin_json(Pages *pages, const Node *node) noexcept:

@@ -104,6 +104,26 @@ def test_a_slot_that_would_stall_stays_until_it_is_moved_by_itself(own_server):
         assert client.call("LLEN", "a") == b":1\r\n"
 
 
+@without_asan
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize(("size_mb", "fits"), [(80, True), (130, False)])
+def test_a_tight_split_leaves_a_large_key_unless_it_is_most_data(own_server, size_mb, fits):
+    server = own_server(shards="auto", workers=1, extra=("--memory-limit", f"{310 + size_mb}mb"))
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("DEBUG", "POPULATE", 10_000, "key", 10_000)
+        for _ in range(size_mb):
+            client.call("RPUSH", "a", *["x" * 4096] * 256)  # in the half that would move
+        reply = client.call("SHARDIS", "MOVE", 1, "8192-16383", "DRYRUN")
+        assert b"not enough free memory" in reply
+        if fits:
+            assert resize(client, 2)["error"] == ""
+            kept, added = as_json(server, "shards")
+            assert kept["used_memory"] - added["used_memory"] > 0.9 * size_mb * MIB
+            assert added["keys"] > 4000
+        else:
+            assert "not enough free memory" in refusal(client, 2)
+
+
 def test_shardctl_neither_forces_a_planned_move_nor_hides_its_refusal(own_server):
     server = own_server(shards=1, workers=1)
     last = next(key for n in range(1 << 20) if slot(key := b"%d" % n) == 16383)

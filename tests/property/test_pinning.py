@@ -29,6 +29,24 @@ def test_a_collection_pins_at_least_its_size_and_a_string_nothing(name):
     assert pages.size == 0 if name == "string" else pages.size > 0.9 * size
 
 
+def test_pending_entries_are_counted_up_to_a_limit(monkeypatch):
+    shard = enable_scripts(Shard())
+    shard.call("EVAL", "for n = 1, 1e5 do redis.call('XADD', KEYS[1], '*', 'f', n) end", 1, "s")
+    shard.call("XGROUP", "CREATE", "s", "g", 0)
+    shard.call("EVAL", "redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 's', '>')", 1, "s")
+
+    def pinned(limit):
+        monkeypatch.setattr("shards.migration.pinning.PENDING_WALKED_MAX", limit)
+        pages = PinnedPages(shard.keyspace)
+        assert all(pages.add_slot(key_slot(b"s")))
+        pages.check()
+        return pages.size
+
+    size = int(shard.call("MEMORY", "USAGE", "s", "SAMPLES", 0)[1:])
+    # The count depends on how fragmented this process's heap is.
+    assert 0.9 * size < pinned(100_001) != pinned(100_000) > 10 * size
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_a_key_may_shrink_or_change_its_type_between_steps(seed):
     rng, shard = Random(seed), Shard()

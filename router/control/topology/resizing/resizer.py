@@ -98,7 +98,7 @@ class Resizer:
         self._ended = asyncio.Event()  # asks the task to stop
         self._jobs: list[Job] = []
         self._chosen: list[int] = []  # shards chosen for removal, instead of the last
-        self._pinned: set[int] = set()  # slots that `admit` found immovable
+        self._pinned: set[int] = set()  # slots that `admit` chose to leave where they are
         self._wanted = 0
         self._error = ""
         self._budget: PauseBudget | None = None  # only an automatic resize has one
@@ -190,6 +190,10 @@ class Resizer:
             verdict = await self._moves.assess(await self._plan(count, set()), count)
             if pinned := set(verdict.immovable):
                 verdict = await self._moves.assess(await self._plan(count, pinned), count)
+            if verdict.memory_needed > verdict.memory_available and verdict.bulky:
+                pinned.update(verdict.bulky)
+                lighter = await self._moves.assess(await self._plan(count, pinned), count)
+                verdict = verdict if lighter.refusal else lighter
         except MoveError as error:
             raise ResizeError(str(error)) from None
         if verdict.refusal:

@@ -62,6 +62,7 @@ class Verdict:
     maxmemory_needed: int = 0  # for larger search indexes and more databases
     refusal: str = ""
     immovable: dict[int, str] = field(default_factory=dict)  # slots that must stay, and why
+    bulky: list[int] = field(default_factory=list)  # slots that a split may leave, to need less
 
 
 @dataclass(slots=True)
@@ -145,6 +146,7 @@ class Limits:
                     routes.setdefault((owners[slot], target), []).append(slot)
         sizes: dict[int, SlotSize] = {}
         shards: dict[int, needs.Shard] = {}
+        bulky: list[int] = []
         budget = self._budget()
 
         async def survey(shard: Child) -> None:
@@ -152,6 +154,8 @@ class Limits:
             slots = [s for s, owner in enumerate(owners) if owner == shard.index and is_source]
             pairs = zip(slots, await measure(shard, slots), strict=True)
             sizes.update(found := {slot: size for slot, size in pairs if size is not EMPTY})
+            if count > len(running):
+                bulky.extend(needs.bulky_slots(found, len(running) / count))
             state = await self._state(shard)
             moving = (s for route, some in routes.items() if route[0] == shard.index for s in some)
             leaving = [s for s in moving if s in found and not _obstacle(s, found[s], budget)]
@@ -170,7 +174,7 @@ class Limits:
         pinned = min(sum(size.pinned for _, _, size in transfers), SLACK_BYTES_MIN // 2)
         in_transit = largest + min(loose + pinned, self._tolerated)
         verdict = await self._judge(shards, transfers, count, in_transit)
-        verdict.immovable = stay
+        verdict.immovable, verdict.bulky = stay, bulky
         blocking = (why for slot, why in stay.items() if owners[slot] >= count)
         verdict.refusal = next(blocking, verdict.refusal)
         return verdict

@@ -29,6 +29,8 @@ CHANGED_SHARE: Final = 1 / 8
 NEGLIGIBLE_BYTES: Final = 2 << 20
 RETURN_SHARE: Final = 1 / 32
 """Keys that move back may overflow their holes by this share of the data."""
+BULKY_SHARE: Final = 1 / 64
+"""A slot with this share of its shard's data is costly to move, as it exists twice meanwhile."""
 TOLERANCE: Final = 0.01
 """The precision of maxmemory."""
 
@@ -148,6 +150,18 @@ def stranded_share(content: SlotSize, leaving: Sequence[SlotSize], pages: Sequen
         peak = max(peak, moved * min(gaps / max(content.total - pinned, 1), 1) + size.pinned)
         moved, pinned = moved + size.pinned, pinned - size.pinned
     return peak / max(moved, 1)
+
+
+def bulky_slots(sizes: Mapping[int, SlotSize], kept_share: float) -> list[int]:
+    """Return a shard's largest bulky slots that together have at most `kept_share` of its data."""
+    total = sum(size.total for size in sizes.values())
+    bulky = [(size.total, slot) for slot, size in sizes.items() if size.total > total * BULKY_SHARE]
+    room, kept = total * kept_share, []
+    for size, slot in sorted(bulky, reverse=True):
+        if size <= room:
+            room -= size
+            kept.append(slot)
+    return kept
 
 
 def _stranded(giver: Shard, size: SlotSize) -> int:
