@@ -29,7 +29,7 @@ Contract
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free
+from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memset
 
 from persistence.rdb.encode cimport COMPRESS_LATER, COMPRESS_NOT, MarkedBuffer, append_marked
@@ -91,6 +91,10 @@ cdef struct Held:               # a database that was emptied, and has what is t
     Database *database
     uint32_t rank               # until the walker has passed this one
 
+cdef struct Deferred:           # a full chunk of `Walk.aside`; it begins with a SELECT
+    Deferred *next
+    RdbWriter writer
+
 cdef struct Walk:
     Consumer consumer
     RdbWriter writer
@@ -109,6 +113,8 @@ cdef struct Walk:
     Frozen *last_frozen
     Frozen *writing             # the first one, once its label has been written, and
     RdbWriter aside             # other keys that change until it is finished
+    Deferred *deferred          # owned; written before the next frozen value, in any order
+    uint64_t deferred_bytes
     Frozen *by_structure[256]   # FROZEN_PLACES: those whose structures may change
     uint64_t frozen_min
     uint64_t written            # keys
@@ -260,12 +266,38 @@ cdef void end_frozen(Walk *walk) noexcept nogil:
     frozen_free(walk.store, frozen)
 
 
+cdef void defer_aside(Walk *walk) noexcept nogil:
+    cdef Buffer *out = &walk.aside.text.out
+    cdef Deferred *chunk = <Deferred *>calloc(1, sizeof(Deferred))
+    out.data, out.size = <char *>realloc(out.data, out.used), out.used
+    if chunk == NULL or out.data == NULL:
+        out_of_memory(out.used)
+    chunk.next, chunk.writer = walk.deferred, walk.aside
+    walk.deferred = chunk
+    walk.deferred_bytes += out.used
+    memset(&walk.aside.text, 0, sizeof(MarkedBuffer))
+    walk.aside.database = -1
+
+
+cdef void pop_deferred(Walk *walk) noexcept nogil:
+    cdef Deferred *chunk = walk.deferred
+    walk.deferred = chunk.next
+    walk.deferred_bytes -= chunk.writer.text.out.size
+    text_free(&chunk.writer.text)
+    free(chunk)
+
+
 cdef void write_frozen(Walk *walk) noexcept nogil:
-    """The next piece of the first one."""
+    """The next piece of the first one, or of the keys that changed during the previous one."""
     cdef Frozen *frozen = walk.frozen
     cdef RdbWriter *writer = &walk.writer
     cdef size_t copied
     cdef bint ended
+    if walk.writing == NULL and walk.deferred != NULL:
+        append_marked(&writer.text, &walk.deferred.writer.text)
+        writer.database = walk.deferred.writer.database
+        pop_deferred(walk)
+        return
     if walk.writing == NULL:
         walk.writing = frozen
         write_select(writer, frozen.database)
@@ -280,10 +312,7 @@ cdef void write_frozen(Walk *walk) noexcept nogil:
     walk.written += 1
     end_frozen(walk)
     if walk.aside.text.out.used:
-        append_marked(&writer.text, &walk.aside.text)
-        writer.database = walk.aside.database
-        text_free(&walk.aside.text)
-        walk.aside.database = -1
+        defer_aside(walk)
 
 
 cdef inline void text_free(MarkedBuffer *text) noexcept nogil:
@@ -293,7 +322,8 @@ cdef inline void text_free(MarkedBuffer *text) noexcept nogil:
 
 cdef inline uint64_t pending_of(const Walk *walk) noexcept nogil:
     """Bytes that are written or copied, and not handed over."""
-    return walk.writer.text.out.used + walk.aside.text.out.used + walk.copies + walk.held
+    return (walk.writer.text.out.used + walk.aside.text.out.used + walk.deferred_bytes
+            + walk.copies + walk.held)
 
 
 cdef void count_copied(Walk *walk, size_t bytes) noexcept nogil:
@@ -370,6 +400,8 @@ cdef void on_before_change(void *owner, Store *store, const Key *key,
     write_key(writer, store, part.logical, entry)
     walk.written += 1
     count_copied(walk, writer.text.out.used - before)
+    if at_least(walk.aside.text.out.used, CHUNK_BYTES):
+        defer_aside(walk)
 
 
 cdef void relieve(Walk *walk) noexcept with gil:
@@ -637,6 +669,8 @@ cdef class Snapshot:
             end_frozen(&self.walk)
         if self.walk.databases != NULL:
             let_databases_go(&self.walk, self.keyspace.reaper, <uint32_t>-1)
+        while self.walk.deferred != NULL:
+            pop_deferred(&self.walk)
         text_free(&self.walk.aside.text)
         free(self.walk.parts)
         free(self.walk.order)
@@ -681,8 +715,8 @@ cdef class Snapshot:
             return True
         if not self.attached:
             raise ValueError("the snapshot has been closed")
-        while walk.frozen != NULL or walk.rank <= walk.parts_count:
-            if walk.frozen != NULL:
+        while walk.frozen != NULL or walk.deferred != NULL or walk.rank <= walk.parts_count:
+            if walk.frozen != NULL or walk.deferred != NULL:
                 write_frozen(walk)
                 if walk.interleaved and walk.writing == NULL:
                     self.hand_over(False)       # another shard can have a turn
@@ -703,12 +737,16 @@ cdef class Snapshot:
     def check(self):
         """Raise AssertionError if an invariant of the frozen values is broken. O(their size)"""
         cdef const Frozen *frozen = self.walk.frozen
+        cdef const Deferred *chunk = self.walk.deferred
         cdef uint64_t copies = 0
+        while chunk != NULL:
+            copies += chunk.writer.text.out.used
+            chunk = chunk.next
         while frozen != NULL:
             trailer_check(&frozen.trailer)
             copies += frozen.copied_bytes
             frozen = frozen.next
-        if copies != self.walk.copies:
+        if copies != self.walk.copies + self.walk.deferred_bytes:
             raise AssertionError("the copied bytes are counted wrongly")
 
     def close(self):

@@ -9,7 +9,7 @@ from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
 from shards.execution.undo.undo import Undo
 from tests.support.shard import Shard
-from tests.support.snapshots import load
+from tests.support.snapshots import digest, load
 
 ENTRIES = 3000
 
@@ -110,3 +110,28 @@ def test_a_stalled_sync_fails_for_many_changes_but_not_for_one_huge_value(
         with pytest.raises(OSError, match="No buffer space"):
             snapshot.step(1)
         snapshot.close()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_keys_that_change_beside_a_large_value_are_written_in_pieces_too(seed):
+    rng, pieces = Random(seed), []
+    shard = filled(rng)
+    shard.call("COPY", "s", "t")
+    keys = [(number, rng.randrange(3)) for number in range(400)]
+    for key, database in keys:
+        shard.call("SET", key, rng.randbytes(rng.randrange(20_000)), database=database)
+    wanted = digest(shard)
+    snapshot, abandoned = (Snapshot(shard.keyspace, write) for write in (pieces.append, len))
+    for name in "st":
+        shard.call("XADD", name, "*", "f", "v")
+    assert not any([snapshot.step(1), abandoned.step(1)])
+    for key, database in keys[50:]:
+        shard.call("DEL", key, database=database)
+    assert snapshot.pending_bytes > 3 << 20
+    abandoned.close()
+    while not snapshot.step(1):
+        key, database = rng.choice(keys)
+        shard.call("SET", key, "new", database=database)
+        snapshot.check()
+    assert max(map(len, pieces)) < 512 << 10
+    assert digest(load(b"".join(pieces))) == wanted
