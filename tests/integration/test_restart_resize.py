@@ -60,3 +60,13 @@ def test_the_plan_lists_what_must_happen_first(used_mb, growth_mb, disk_mb, obst
     plan = plan_restart(config, 2, resources, obstacle)
     assert bool(plan.refusal) == bool(steps)
     assert all(part in step for part, step in zip(steps, plan.steps, strict=True))
+
+
+def test_the_steps_for_a_manual_restart_begin_with_the_unsaved_settings(own_server):
+    server = own_server(shards=2, workers=1, extra=("--memory-limit", "400mb"))
+    call(server, "DEBUG", "POPULATE", 230, "key", MB)  # no room for a second router
+    call(server, "CONFIG", "SET", "hz", 33)
+    call(server, "ACL", "SETUSER", "new")
+    done = shardctl(server, "shards", "remove", "--restart", "--yes")
+    assert "1. A new start would undo the runtime changes to hz, ACL users," in done.stderr
+    assert "3. Run SHUTDOWN SAVE." in done.stderr

@@ -7,6 +7,7 @@ their keys after the old ones have exited, so the data is in memory only once.
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -40,8 +41,13 @@ class RestartPlan:
     steps: list[str] = field(default_factory=list)  # what to do instead
 
 
-def plan_restart(config: Config, count: int, resources: Resources, obstacle: str) -> RestartPlan:
-    """Plan a restart with `count` shards. `obstacle` says why it cannot be in place, or is ""."""
+def plan_restart(
+    config: Config, count: int, resources: Resources, obstacle: str, unsaved: Sequence[str] = ()
+) -> RestartPlan:
+    """Plan a restart with `count` shards. `obstacle` says why it cannot be in place, or is "".
+
+    `unsaved` names the settings that only a restart in place would keep.
+    """
     seconds = resources.used / BYTES_PER_SECOND + resources.keys / KEYS_PER_SECOND
     plan = RestartPlan(math.ceil(START_SECONDS + seconds * (2 if config["appendonly"] else 1)))
     settings = f"'shards {count}'"
@@ -62,6 +68,11 @@ def plan_restart(config: Config, count: int, resources: Resources, obstacle: str
         plan.steps.append(f"Free {math.ceil(missing / (1 << 20))} MB in {config['dir']}.")
     if obstacle:
         plan.refusal = obstacle
+        if unsaved:
+            plan.steps.append(
+                f"A new start would undo the runtime changes to {', '.join(unsaved)}, and could "
+                "then miss the data. Put them in the server's files or on its command line."
+            )
         in_file = config.file and "shards" not in config.options
         plan.steps += [
             f"Set {settings} in {config.file if in_file else 'the command line of the server'}.",

@@ -234,8 +234,11 @@ class Upgrade:
         directory = self._rewriter.place.base if config["appendonly"] else config["dir"]
         disk = await DATA_DISK.run(free_bytes, str(directory))
         keys, used = page.total("keys"), page.total("used_memory")
+        changes = RuntimeState.capture(config, self._acl)
+        unsaved = sorted(changes.directives.keys() - {"shards"})
+        unsaved += ["ACL users"] if changes.users else []
         return plan_restart(
-            config, count, Resources(keys, used, growth, memory_bytes(), disk), obstacle
+            config, count, Resources(keys, used, growth, memory_bytes(), disk), obstacle, unsaved
         )
 
     def _require_settled(self) -> None:
