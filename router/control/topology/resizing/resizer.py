@@ -190,10 +190,12 @@ class Resizer:
             verdict = await self._moves.assess(await self._plan(count, set()), count)
             if pinned := set(verdict.immovable):
                 verdict = await self._moves.assess(await self._plan(count, pinned), count)
-            if verdict.memory_needed > verdict.memory_available and verdict.bulky:
-                pinned.update(verdict.bulky)
-                lighter = await self._moves.assess(await self._plan(count, pinned), count)
-                verdict = verdict if lighter.refusal else lighter
+            # With little to spare, a bulky slot that just fits might never be able to move back.
+            if verdict.bulky and 2 * verdict.memory_needed > verdict.memory_available:
+                staying = pinned.union(verdict.bulky)
+                lighter = await self._moves.assess(await self._plan(count, staying), count)
+                if not lighter.refusal:
+                    verdict, pinned = lighter, staying
         except MoveError as error:
             raise ResizeError(str(error)) from None
         if verdict.refusal:
