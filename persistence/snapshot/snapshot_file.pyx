@@ -6,7 +6,7 @@ import socket
 cimport cython
 from libc.errno cimport EINTR, errno
 from libc.stdint cimport int64_t, uint64_t
-from libc.stdlib cimport calloc, free
+from libc.stdlib cimport calloc, free, realloc
 
 from actors.system.thread cimport (
     Work, WorkThread, work_thread_add, work_thread_start, work_thread_stop, work_thread_try_lock,
@@ -239,6 +239,11 @@ cdef class SnapshotFile:
             piece = <Piece *>calloc(1, sizeof(Piece))
             if piece == NULL:
                 out_of_memory(sizeof(Piece))
+        if writing.waiting > HURRY_BYTES and given.out.used:    # a long queue wastes no capacity
+            given.out.data = <char *>realloc(given.out.data, given.out.used)
+            given.out.size = given.out.used
+            if given.out.data == NULL:
+                out_of_memory(given.out.used)
         text[0] = piece.text
         piece.text = given
         piece.ending = ending
