@@ -15,7 +15,7 @@ from tests.support.patience import until
 from tests.support.resp_client import encode
 
 COMMIT_PATHS = "bundle", "two phases", "batch", "pipelined calls", "plan"
-MIXED = *COMMIT_PATHS, *["bundle"] * 6, *["two phases", "batch"] * 2
+MIXED = *COMMIT_PATHS, *["bundle"] * 6, *["two phases", "batch"] * 2, "keyless"
 WITNESSES = *(f"account {at}" for at in range(ACCOUNTS)), "read", "blocking", "cold key", "cold key"
 """Clients that send one request at a time, and so outlive the transactions that they wait for."""
 SUBSCRIBERS = 2

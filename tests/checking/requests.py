@@ -164,7 +164,7 @@ def script_with_undeclared_keys(load, random):
     return _script(load, random, 3)
 
 
-@path("batch")
+@path("keyless")
 def deposit_without_keys(load, random):
     """It needs a batch only until the worker has learned its shard."""
     account = random.randrange(ACCOUNTS)
