@@ -20,6 +20,7 @@ from protocol.strategies import PerKey, Stepwise
 from protocol.value_use import value_rules
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import DENSE
+from router.worker.calls.log import UNDECLARED_KEYS_MAX
 from shards.arguments.timeouts import timeout_index
 
 cimport cython
@@ -681,6 +682,9 @@ cdef class Batcher:
             self.sampler.prefixes.note_script(
                 list(member.keys), batch.undeclared,
                 1 if self.sampler.interval == DENSE else REVIEW_EVERY, is_mixed=len(names) > 1)
+        if len(batch.undeclared) > UNDECLARED_KEYS_MAX * command_count(batch.members) and len(
+                {shard_of(self.dispatcher, key) for key in batch.undeclared}) > 1:
+            self.host.scripts.homes.postpone(member.name)   # a sample would lock the whole server
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.
             member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)

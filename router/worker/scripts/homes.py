@@ -66,6 +66,11 @@ class Homes:
         samples.is_due |= is_sampled
         return is_sampled
 
+    def postpone(self, name: bytes) -> None:
+        """Do not sample the script's next call."""
+        if samples := self._samples.get(hash(name)):
+            samples.calls = 0
+
     def awaits_sample(self, name: bytes) -> bool:
         samples = self._samples.get(hash(name))
         return samples is not None and samples.is_due
