@@ -10,6 +10,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from actors.system.growth_guard import GrowthGuard
 from protocol.table import NativeTable
 from replication.backlog import BLOCK_BYTES
 from replication.history import History, Position
@@ -64,6 +65,7 @@ class Replicas:
         # With min-sync-replicas, clients wait for the stream after this offset. Otherwise None.
         self.confirmed_offset: Callable[[], int | None] = lambda: None
         self._untrimmed_bytes = 0
+        self._memory_guard = GrowthGuard()
         self.stats = SyncStats()
         self.is_chained = False  # this server is itself a replica, and passes its stream on
         self.all: tuple[Replica, ...] = ()  # including continuous backup clients (followers)
@@ -337,6 +339,7 @@ class Replicas:
                 self._enforce_limit(replica)
         self._untrimmed_bytes += len(data)
         if self._untrimmed_bytes >= BLOCK_BYTES:
+            self._enforce_memory_limit()
             self.trim()
 
     def send_deferred(self) -> None:
@@ -368,11 +371,22 @@ class Replicas:
         hard = self._settings["client-output-buffer-limit"][REPLICA_CLASS][0]
         return int(hard and max(hard, self._settings["repl-backlog-size"]))
 
+    def _limited_bytes(self, replica: Replica) -> int:
+        """Return a replica's unsent bytes, except those that flow control already limits."""
+        confirmed = self.confirmed_offset()
+        return replica.pending_bytes - (0 if confirmed is None else self.history.offset - confirmed)
+
+    def _enforce_memory_limit(self) -> None:
+        """Drop the replica that is furthest behind, if memory is running out because of it."""
+        slowest = max(self.all, key=self._limited_bytes, default=None)
+        held = self._limited_bytes(slowest) - self._settings["repl-backlog-size"] if slowest else 0
+        if self._memory_guard.is_exceeded(held) and slowest:
+            _log.warning("Too little memory is left for the output of replica %s", slowest.name)
+            self._drop_over_limit(slowest)
+
     def _enforce_limit(self, replica: Replica) -> None:
         _, soft, seconds = self._settings["client-output-buffer-limit"][REPLICA_CLASS]
-        pending, now = replica.pending_bytes, time.monotonic()
-        if (confirmed := self.confirmed_offset()) is not None:  # flow control limits the rest
-            pending -= self.history.offset - confirmed
+        pending, now = self._limited_bytes(replica), time.monotonic()
         replica.over_soft_since = (replica.over_soft_since or now) if 0 < soft <= pending else None
         if 0 < self._hard_limit() <= pending or now - (replica.over_soft_since or now) > seconds:
             self._drop_over_limit(replica)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.messages import Reload, Save, Snapshots
+from actors.system.growth_guard import GrowthGuard
 from persistence.aof.log_layout import root_in
 from persistence.aof.recency import UNLOGGED, aof_ends
 from persistence.files.layout import ranges_in
@@ -55,6 +57,10 @@ EXPORT_BACKLOG_BYTES: Final = 256 << 20
 
 It is raised to half the shard's used memory if that is more.
 """
+NO_MEMORY: Final = (
+    "too little memory is left for the keys that clients have changed meanwhile. "
+    "If this recurs, set repl-diskless-sync no, or lower maxmemory"
+)
 
 logger = logging.getLogger("shardis")
 
@@ -337,7 +343,11 @@ class Saving:
         pace, step_us = self.pace, UNSERVED_STEP_US if kept else STEP_US
         pace.skip()
         delayed = 0  # keys for which rdb-key-save-delay has been spent
+        guard = GrowthGuard()
         while True:
+            # Writes wait for a slow disk, but never for a slow replica.
+            if file.is_socket and guard.is_exceeded(file.waiting + snapshot.pending_bytes):
+                raise OSError(errno.ENOMEM, NO_MEMORY)
             file.gentle = DEMAND.is_busy() and not kept
             if file.waiting > WAITING_BYTES_MAX:
                 await asyncio.sleep(LOOK_SECONDS)

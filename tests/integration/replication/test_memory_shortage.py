@@ -1,0 +1,57 @@
+"""A replica that does not read is dropped before its primary runs out of memory, but no sooner."""
+
+from random import Random
+
+import pytest
+
+from tests.production.meters import PeakMemory
+from tests.support.replicas import OK, ManualReplica, await_info, follow, info, running
+
+KEYS = 2400
+VALUE = Random(1).randbytes(64 << 10)
+TIGHT_MB, AMPLE_MB = 370, 800
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+
+def write_all(server, command, *args):
+    """Run a command on each of 150 MB of keys, and return the server's peak memory in MB."""
+    with server.client() as client, PeakMemory(server) as memory:
+        peak = 0
+        for first in range(0, KEYS, 30):
+            replies = client.pipeline([(command, key, *args) for key in range(first, first + 30)])
+            assert set(replies) <= {OK, b":%d\r\n" % len(VALUE)}
+            peak = max(peak, memory.take() >> 20)
+    return peak
+
+
+@pytest.mark.parametrize("limit", [TIGHT_MB, AMPLE_MB])
+@pytest.mark.parametrize(
+    ("is_syncing", "write", "shards"),
+    [
+        pytest.param(True, ("SETRANGE", 0, "x"), 1, id="old-values"),
+        pytest.param(False, ("SET", VALUE), 1, id="new-values"),
+        pytest.param(True, ("SET", VALUE), 2, id="both"),
+    ],
+)
+def test_a_stalled_replica_takes_only_free_memory(is_syncing, write, shards, limit):
+    with running("--memory-limit", f"{limit}mb", shards=shards) as primary:
+        write_all(primary, "SET", VALUE)
+        with ManualReplica(primary, "capa", "eof") as stalled:
+            assert stalled.psync() == "+FULLRESYNC"
+            if not is_syncing:
+                stalled.read_diskless_rdb()
+                stalled.ack()
+            peak = write_all(primary, *write)
+            if limit == AMPLE_MB:
+                assert peak > TIGHT_MB
+                if is_syncing:
+                    stalled.read_diskless_rdb()
+                assert info(primary)["connected_slaves"] == "1"
+                return
+            assert peak < limit
+            stalled.await_close()
+        assert "little memory is left" in primary.log()
+        await_info(primary, connected_slaves=0)
+        with running(shards=1) as replica:
+            follow(replica, primary)
