@@ -102,10 +102,6 @@ FAILURES = {
     ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients (in right order|only until below)": BUFFERS,
-    "eviction feedback loop.*Expected '0' to be between": (
-        "The test reads `INFO` right after lowering `maxmemory`. An idle shard starts to evict up "
-        "to 100 ms later."
-    ),
     "eviction due to .* client eviction: false": (
         "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."
     ),

@@ -86,6 +86,7 @@ class Cron:
         self.paused = False  # DEBUG PAUSE-CRON
         self.has_warned_of_field_ttls = False
         self.is_purging = False  # a call of _purge_labels is scheduled
+        self.eviction: asyncio.TimerHandle | None = None  # None until `start`
 
     def start(self) -> None:
         self._expire()
@@ -175,6 +176,12 @@ class Cron:
             self.has_warned_of_field_ttls = True
             logging.getLogger("shardis").warning(FIELD_TTLS_REPLICATED)
 
+    def evict_now(self) -> None:
+        """Apply a new maxmemory or policy without waiting for the next check."""
+        if self.eviction is not None:
+            self.eviction.cancel()
+            self._keep_memory_limit()
+
     def _keep_memory_limit(self, has_backlog: bool = False) -> None:
         """Evict down to maxmemory even without commands, since other shards may have grown."""
         limit, pace = self.runner.memory_limit, self.eviction_pace
@@ -195,7 +202,7 @@ class Cron:
         # A lock on the whole shard blocks eviction, so retrying at once would spin.
         if unfinished and not self.executor.locks.has_whole:
             self.scheduler.serve_more()
-            self.loop.call_later(pace.pause_seconds, self._keep_memory_limit, True)
+            self.eviction = self.loop.call_later(pace.pause_seconds, self._keep_memory_limit, True)
         else:
             used = self.boot.page.total("limited_memory") if limit.maximum else 0
             # Above the limit, another shard may have left the eviction to this one.
@@ -203,7 +210,7 @@ class Cron:
             is_filling = used > min(limit.maximum * 0.95, self.limited_bytes)
             self.limited_bytes = used
             pause = near if is_filling else 0.1
-            self.loop.call_later(pause, self._keep_memory_limit)
+            self.eviction = self.loop.call_later(pause, self._keep_memory_limit)
 
     def is_frozen(self) -> bool:
         """Whether a pause, or a transaction that has locked the whole shard, forbids any change."""

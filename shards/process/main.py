@@ -365,6 +365,8 @@ class ShardProcess:
             case "config":
                 self.config.apply(message["changes"])
                 self.guard.refresh()
+                if not {"maxmemory", "maxmemory-policy"}.isdisjoint(message["changes"]):
+                    self.cron.evict_now()
                 if self.port is not None:
                     self.port.connections.apply_tls(message["changes"])
             case "stream-switch" if message["on"]:

@@ -286,3 +286,15 @@ def test_long_lived_keys_under_one_tag_outlast_short_lived_ones(server: Server) 
         # Eviction samples keys, so it sometimes picks the wrong one, as in Redis.
         assert int(client.call("EXISTS", *lasting)[1:]) > 1900
         assert info(client, "evicted_keys") > 7000
+
+
+@pytest.mark.parametrize("last", ["maxmemory", "maxmemory-policy"])
+def test_a_new_limit_starts_to_evict_before_its_reply(server: Server, last: str) -> None:
+    with server.client() as client:
+        client.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
+        client.pipeline([("SET", key, VALUE) for key in range(4000)])
+        before = info(client, "evicted_keys")
+        settings = {"maxmemory": counted(client) - MIB, "maxmemory-policy": "allkeys-random"}
+        for name in sorted(settings, key=last.__eq__):
+            assert client.call("CONFIG", "SET", name, settings[name]) == b"+OK\r\n"
+        assert info(client, "evicted_keys") > before
