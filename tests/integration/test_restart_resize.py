@@ -1,10 +1,12 @@
 """`shardctl shards --restart` resizes by a restart in place, or says what to do instead."""
 
+from dataclasses import replace
+
 import pytest
 
 from router.config import Config
 from router.control.lifecycle.restart_resize import Resources, plan_restart
-from tests.support.replicas import call
+from tests.support.replicas import call, restart
 from tests.support.shardctl import as_json, shardctl
 
 MB = 1 << 20
@@ -70,3 +72,18 @@ def test_the_steps_for_a_manual_restart_begin_with_the_unsaved_settings(own_serv
     done = shardctl(server, "shards", "remove", "--restart", "--yes")
     assert "1. A new start would undo the runtime changes to hz, ACL users," in done.stderr
     assert "3. Run SHUTDOWN SAVE." in done.stderr
+
+
+def test_a_server_with_shard_ports_gets_steps_that_work(own_server):
+    server = own_server(shards=2, workers=1, extra=("--cluster-enabled", "yes"))
+    call(server, "MSET", *range(2000))
+    digest = call(server, "DEBUG", "DIGEST")
+    done = shardctl(server, "shards", "add", "--restart", "--yes")
+    assert done.returncode == 1
+    assert "1. Set 'shards 3' in the command line" in done.stderr
+    assert "2. Run SHUTDOWN SAVE." in done.stderr
+    assert call(server, "SHARDIS", "UPGRADE", 1, "SHARDS", 3).startswith(b"-ERR a server with")
+    server.configuration = replace(server.configuration, shards=3)
+    restart(server, "SAVE")
+    assert [shard["keys"] > 0 for shard in as_json(server, "shards")] == [True] * 3
+    assert call(server, "DEBUG", "DIGEST") == digest

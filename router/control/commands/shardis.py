@@ -14,7 +14,6 @@ from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.introspection.help import help_reply
 from protocol.reply import Reply
-from protocol.settings.cluster_mode import has_shard_ports
 from protocol.settings.words import bytes_of, text_of
 from protocol.slots import SLOTS
 from router.config import ConfigError, saved_primary
@@ -223,7 +222,7 @@ async def shardis_upgrade(
         case []:
             pass
         case [b"SHARDS", number, *rest] if rest in ([], [b"DRYRUN"]):
-            count = _restart_count(call, config, acl, number)
+            count = _restart_count(call, acl, number)
             plan = await upgrade.plan_resize(count, await resizer.growth(count))
             if rest:
                 _reply_json(call.reply, asdict(plan))
@@ -240,7 +239,7 @@ async def shardis_upgrade(
         call.reply.ok()
 
 
-def _restart_count(call: Call, config: Config, acl: Acl, number: bytes) -> int:
+def _restart_count(call: Call, acl: Acl, number: bytes) -> int:
     """Parse the shard count for a restart, and check that the caller may set it."""
     if not 0 < (count := _integer(number)) <= PROCESSES_MAX:
         raise CommandError(b"ERR the shard count must be between 1 and %d" % PROCESSES_MAX)
@@ -248,8 +247,6 @@ def _restart_count(call: Call, config: Config, acl: Acl, number: bytes) -> int:
         raise CommandError(b"NOPERM changing the shard count needs permission for CONFIG SET")
     if call.in_exec:
         raise CommandError(b"ERR the shard count can't be changed inside a transaction")
-    if has_shard_ports(config.values):
-        raise CommandError(b"ERR a server with shard ports can't be resized by a restart in place")
     return count
 
 

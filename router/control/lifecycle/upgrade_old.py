@@ -38,6 +38,7 @@ from actors.system.disk_queue import DATA_DISK
 from actors.system.disk_space import free_bytes
 from actors.system.footprint import upgrade_bytes
 from actors.system.memory_file import memory_file
+from protocol.settings.cluster_mode import has_shard_ports
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import Acl
 from router.common.listeners import Listeners
@@ -231,6 +232,8 @@ class Upgrade:
             self._require_replaceable()
         except UpgradeError as error:
             obstacle = f"the server cannot restart in place ({error})"
+        if has_shard_ports(config.values):
+            obstacle = "a server with shard ports cannot be resized by a restart in place"
         directory = self._rewriter.place.base if config["appendonly"] else config["dir"]
         disk = await DATA_DISK.run(free_bytes, str(directory))
         keys, used = page.total("keys"), page.total("used_memory")

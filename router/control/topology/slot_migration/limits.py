@@ -233,7 +233,7 @@ class Limits:
             return f", lower maxmemory, or {restart}"
         if advised <= growth:
             return f": it is too low for {count} shards, even after a restart"
-        if self._used + growth > advised:
+        if self._used + growth > advised * (1 + needs.TOLERANCE):
             restart = f"reduce used_memory to {(advised - growth) >> 20} MB, then {restart}"
         return f", or {restart} and 'maxmemory {advised >> 20}mb'"
 

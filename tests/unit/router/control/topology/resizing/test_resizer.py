@@ -18,6 +18,7 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import ResizeError, Resizer
+from router.control.topology.slot_migration.limits import Verdict
 
 
 def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
@@ -128,3 +129,13 @@ def test_a_removal_that_keeps_failing_is_abandoned(monkeypatch: pytest.MonkeyPat
     asyncio.run(resizer._rebalance(1))
     assert resizer.figures()["error"] == "a database was flushed"
     assert (resizer.wanted, shards[1].leaving) == (2, False)
+
+
+@pytest.mark.parametrize(("needed", "staying"), [(500, set()), (501, {7})])
+def test_bulky_slots_stay_only_in_a_tight_split(needed, staying) -> None:
+    resizer = Resizer(*(Mock() for _ in range(9)))
+    resizer._plan = AsyncMock()
+    verdicts = Verdict(needed, 1000, 0, 0, bulky=[7]), Verdict(100, 1000, 0, 0)
+    resizer._moves.assess = AsyncMock(side_effect=verdicts)
+    asyncio.run(resizer.admit(2))
+    assert resizer._pinned == staying
