@@ -3,6 +3,7 @@
 import contextlib
 from functools import cache
 from random import Random
+from typing import NamedTuple
 
 import pytest
 
@@ -25,9 +26,15 @@ def string(data):
     return pack_length(len(data)) + data
 
 
+class Sample(NamedTuple):
+    rdb: bytes
+    dump: bytes  # only of a short value
+    digest: object
+
+
 @cache
 def sample(name, size):
-    """Return a shard whose value takes at least `size` bytes in an uncompressed file."""
+    """Return the data of a shard whose value takes at least `size` bytes in an uncompressed file."""
     shard, kind, count = enable_scripts(Shard()), KINDS[name], 0
     commands = [("SET", "before", 1), ("SET", "after", 2), *kind.create(size * 3 // 2)]
     while commands:
@@ -37,7 +44,8 @@ def sample(name, size):
         new = range(count, count := count + max(min(BATCH, size // 100), count // 4))
         commands = kind.grow(new) if is_short else []
     shard.call("PEXPIREAT", name, 2**42)
-    return shard
+    dump = shard.call("DUMP", name) if size < LONG_BYTES else b""
+    return Sample(save(shard.keyspace, compress=False), dump, digest(shard))
 
 
 def cuts(data, rng, longest):
@@ -67,7 +75,7 @@ def loads_whole(data):
 @pytest.mark.parametrize("name", LONG_KINDS)
 def test_a_replica_passes_a_long_value_on_before_it_is_complete(name):
     source, shard = sample(name, 2 * LONG_BYTES), enable_scripts(Shard())
-    data, sizes = save(source.keyspace, compress=False), []
+    data, sizes = source.rdb, []
     replica, splitter = ShardReplica(shard.executor.runner), RdbSplitter(16, [(0, 16383, 0)])
     replica.answer({"step": "begin"})
     for piece in (*cuts(data, Random(name), 50_000), b""):
@@ -79,14 +87,14 @@ def test_a_replica_passes_a_long_value_on_before_it_is_complete(name):
                 is_paused = replica.stage(b"", is_last=True)
     assert replica.answer({"step": "commit", "libraries": []}) == splitter.loaded == 3
     assert max(sizes) < 1.5 * LONG_BYTES < len(data)
-    assert digest(shard) == digest(source)
+    assert digest(shard) == source.digest
     shard.keyspace.check()
 
 
 @pytest.mark.parametrize("name", KINDS)
 def test_the_input_may_stop_at_any_byte_while_other_keys_change(name):
     source, shard = sample(name, 20_000), Shard()
-    value = source.call("DUMP", name).partition(b"\r\n")[2][:-12]
+    value = source.dump.partition(b"\r\n")[2][:-12]
     start = HEAD + value[:1] + string(b"k")
     loader = RdbLoader(shard.keyspace, start, chunked=True, partial=True)
     pieces = iter([*cuts(value[1:-1], Random(name), 40), value[-1:] + END])
@@ -101,7 +109,7 @@ def test_the_input_may_stop_at_any_byte_while_other_keys_change(name):
 
 @pytest.mark.parametrize("name", LONG_KINDS)
 def test_an_abandoned_value_is_freed(name):
-    data, shard = save(sample(name, 2 * LONG_BYTES).keyspace, compress=False), Shard()
+    data, shard = sample(name, 2 * LONG_BYTES).rdb, Shard()
     loader = RdbLoader(shard.keyspace, data, chunked=True)
     while loader.position < LONG_BYTES:
         assert not loader.step(0)
@@ -113,7 +121,7 @@ def test_an_abandoned_value_is_freed(name):
 
 @pytest.mark.parametrize("name", LONG_KINDS)
 def test_validation_accepts_exactly_the_damaged_values_that_load(name):
-    whole, rng = save(sample(name, 2 * LONG_BYTES).keyspace, compress=False), Random(name)
+    whole, rng = sample(name, 2 * LONG_BYTES).rdb, Random(name)
     check_as_replica(whole)
     assert validate(whole) == []
     for _ in range(8):
