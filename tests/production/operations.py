@@ -6,6 +6,7 @@ To add one, decorate it with `@operation`, or with `@replacement` if it restarts
 from __future__ import annotations
 
 import contextlib
+import shutil
 from collections.abc import Callable
 from random import Random
 
@@ -98,6 +99,7 @@ def backup_and_restore(run: Round) -> None:
     copy = run.new_copy("restored", appendonly="yes")
     ctl(run.primary, "backup", copy.directory / "backup")
     ctl(None, "restore", copy.directory / "backup", copy.data)
+    shutil.rmtree(copy.directory / "backup")
 
 
 @operation
