@@ -30,6 +30,7 @@ from replication.replica.errors import BadData, LinkError, printable
 from replication.replica.loading import Loading, ask_router, check_metadata, new_splitter
 from replication.replica.payload import Payload
 from replication.replica.tasks import uninterrupted
+from shards.memory.heap import trim_memory
 
 if TYPE_CHECKING:
     from actors.ipc.messages import ResyncStep
@@ -83,6 +84,7 @@ class FullSync:
             else:
                 async with self._spool_file() as (file, path):
                     await self._spool(payload, file)
+                    trim_memory()  # the shards need what the validation has used
                     await self._load_from_file(file, path)
         except RdbError as error:
             raise BadData(printable(" ".join(str(error).split()).encode())) from None

@@ -21,7 +21,6 @@ LIMIT = 224 * MIB + 2 * VALUE_BYTES
 SETTINGS = {"shards": 1, "io-workers": 1, "save": "", "repl-diskless-sync-delay": 0}
 # See docs/known-issues.md.
 HANDLED_WHOLE = ("json", "tdigest")
-OVER_THE_LIMIT = {("vectors", "resync")}
 SMALL_THRESHOLDS = (
     "snapshot-cow-bytes=256,snapshot-piece-bytes=256,snapshot-chunk-bytes=4096,"
     "sync-chunk-bytes=4096,rdb-long-value-bytes=1000,rdb-value-chunk-bytes=333"
@@ -51,7 +50,7 @@ def test_a_huge_value_stays_within_the_limit(name):
                 timings.record("GET beside a huge value, max s", wait)
             if max(peaks) > LIMIT:
                 excess.add((name, step))
-    assert excess <= OVER_THE_LIMIT
+    assert not excess
 
 
 def test_every_type_survives_every_step_with_small_thresholds():

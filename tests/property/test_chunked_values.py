@@ -141,6 +141,22 @@ def test_validation_finds_a_distant_duplicate_in_another_form(kind, rest, last, 
     assert is_accepted(lambda: check_as_replica(data)) == loads_whole(data) == is_valid
 
 
+@pytest.mark.parametrize("quantization", ["NOQUANT", "Q8", "BIN"])
+@pytest.mark.parametrize("projection", [(), ("REDUCE", 70)])
+def test_a_long_vector_set_is_validated_in_every_form(projection, quantization):
+    shard, rng = Shard(), Random(1)
+    for number in range(200):
+        vector = "VALUES", 130, *(str(rng.random()) for _ in range(130))
+        reply = shard.call("VADD", "k", *projection, *vector, f"{number:04000}", quantization)
+        assert reply == b":1\r\n"
+    whole = save(shard.keyspace, compress=False)
+    assert len(whole) > LONG_BYTES
+    check_as_replica(whole)
+    for at in range(20, 50):  # the header
+        data = whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]
+        assert is_accepted(lambda data=data: check_as_replica(data)) == loads_whole(data), at
+
+
 def test_a_long_compressed_string_is_unpacked_as_it_arrives():
     shard, rng = Shard(), Random(1)
     shard.call("SET", "k", b"".join(rng.randbytes(50) * rng.randint(1, 8) for _ in range(15_000)))

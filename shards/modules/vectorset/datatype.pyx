@@ -15,7 +15,9 @@ from persistence.rdb.module_io cimport (
     load_failed, load_string, load_unsigned, save_bytes, save_string, save_string_header,
     save_unsigned,
 )
-from persistence.rdb.reader cimport Reader, Text, pause_reading, read_length, take, text_free
+from persistence.rdb.reader cimport (
+    Reader, Text, is_dry_run, pause_reading, read_length, take, text_free,
+)
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from shards.memory.allocation cimport Pool
 from shards.modules.vectorset.elements cimport (
@@ -193,7 +195,7 @@ cdef bint load_node(Decoder *decoder, Loading *loading, Bytes name, Bytes attrib
     cdef uint8_t level = packed & 0xFF
     cdef uint64_t layout = packed >> LAYOUT_SHIFT
     if (level > LEVEL_MAX or layout > LAYOUT_WITH_DISTANCES
-            or components.n != vectors.space.vector_bytes
+            or components.n != loading.header.space.vector_bytes
             or max(name.length, attribute.length) > TEXT_BYTES_MAX
             or not load_layers(decoder, loading, level, layout)):
         return False
@@ -205,10 +207,12 @@ cdef bint load_node(Decoder *decoder, Loading *loading, Bytes name, Bytes attrib
         if find_element(vectors, name) != NULL:
             return False
         buffer_append(&loading.ids, &id, sizeof(id))
+    if is_dry_run(<Reader *>decoder.reader):
+        attribute.length = 0
     cdef Element *element = put_element(decoder.pool, vectors, name, attribute, level)
     put_links(decoder.pool, vectors, element, <const uint32_t *>loading.links.data, words)
     memcpy(&element.vector, &scales, sizeof(Vector))
-    memcpy(&element.vector + 1, components.data, components.n)
+    memcpy(&element.vector + 1, components.data, vectors.space.vector_bytes)
     if vectors.space.quantization != QUANTIZATION_INT8:
         element.vector.range = 0            # Redis leaves it uninitialized
     vectors.insertions = vectors.count
@@ -296,13 +300,16 @@ cdef void sort_numbers(uint32_t *numbers, uint32_t count) noexcept:
 cdef VectorSet *load_empty(Decoder *decoder, const Header *header) noexcept:
     cdef VectorSet *vectors = NULL
     cdef Text matrix
+    cdef Space space = header.space
+    if is_dry_run(<Reader *>decoder.reader):    # only the names and the graph need checking
+        space = space_of(1, min(space.input_dimension, 1u), space.quantization)
     if not header.space.input_dimension:
-        return set_new(decoder.pool, header.space, header.m)
+        return set_new(decoder.pool, space, header.m)
     if load_string(decoder, &matrix):
         if matrix.n == projection_bytes(&header.space):
-            vectors = set_new(decoder.pool, header.space, header.m)
+            vectors = set_new(decoder.pool, space, header.m)
         if vectors != NULL:
-            memcpy(vectors.projection, matrix.data, matrix.n)
+            memcpy(vectors.projection, matrix.data, projection_bytes(&space))
         text_free(&matrix)
     return vectors
 
