@@ -34,7 +34,7 @@ class Sample(NamedTuple):
 
 @cache
 def sample(name, size):
-    """Return the data of a shard whose value takes at least `size` bytes in an uncompressed file."""
+    """Return a dataset whose value takes at least `size` bytes in an uncompressed file."""
     shard, kind, count = enable_scripts(Shard()), KINDS[name], 0
     commands = [("SET", "before", 1), ("SET", "after", 2), *kind.create(size * 3 // 2)]
     while commands:
