@@ -355,8 +355,10 @@ async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> 
         replies = []
         record = Gathering(runner.keyspace, runner.context.channels)
         try:
+            runner.freeze_time(now_ms)
+            time_us = runner.read_time()
             for id, args in commands:
-                runner.freeze_time(now_ms)
+                runner.restore_time(now_ms, time_us)
                 replies.append(await run_inside(port, session, id, args, record))
         finally:
             runner.refresh_time()

@@ -162,6 +162,19 @@ def test_an_exec_at_a_shard_port_sees_one_instant(server_pool, between):
         until(lambda: client.call("GET", A) == NULL)
 
 
+@pytest.mark.parametrize("read", [("TIME",), ("EVAL", "return redis.call('TIME')", 0)], ids=len)
+def test_a_shard_s_cron_does_not_change_the_time_of_a_waiting_exec(server_pool, read):
+    server = server_pool.get(Configuration(shards=3, extra=("--cluster-enabled", "yes")))
+    block = ("MULTI",), read, ("CONFIG", "GET", "port"), read, ("EXEC",)
+    with server.node(0).client() as client:
+        client.pipeline(block)  # so that the next one needs the router only for its CONFIG
+        with stopped(server.process.pid):
+            client.send(b"".join(encode(*command) for command in block))
+            time.sleep(0.3)
+        before, _, after = parse(client.read_replies(len(block))[-1]).value
+    assert before == after
+
+
 def test_deadlines_survive_slot_moves_on_the_primary_its_replica_and_its_aof(own_server):
     server, replica = own_server(extra=("--appendonly", "yes")), own_server(shards=1, workers=1)
     follow(replica, server)

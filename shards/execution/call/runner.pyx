@@ -426,6 +426,11 @@ cdef class Runner:
         self.next_ms_ticks = <uint64_t>-1
         self.valid_until = -1
 
+    def restore_time(self, int64_t timestamp, int64_t time_us):
+        """Return to a request's clock and its `read_time`, after other work may have run."""
+        self.freeze_time(timestamp)
+        self.request_us = time_us
+
     def refresh_time(self):
         """Set the keyspace's clock, for work outside commands (active expiry)."""
         self.start_batch()
