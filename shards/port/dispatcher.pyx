@@ -444,7 +444,9 @@ cdef class LocalDispatcher(Dispatcher):
         command = &self.window[self.count]
         call = &command.call
         call.id = spec.id
-        call.flags = session.run_flags | CALL_PORT | (RUN_INTERNAL if unlikely(session.pinned >= 0) else 0)
+        call.flags = session.run_flags | CALL_PORT
+        if unlikely(session.pinned >= 0):
+            call.flags |= RUN_INTERNAL | (RUN_MULTI if self.gathers else 0)
         call.keyed = keyed
         call.resp = <uint8_t>session.resp
         call.database = <uint32_t>session.database

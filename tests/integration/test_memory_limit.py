@@ -124,6 +124,29 @@ def test_an_exec_that_was_queued_before_the_limit_is_refused_after_it(
     assert answers[0].startswith(b"-EXECABORT")
 
 
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-random"])
+@pytest.mark.parametrize("between", [("PING",), ("CONFIG", "GET", "timeout")], ids=len)
+def test_a_shard_port_checks_the_limit_once_per_exec(server_pool, oracle, policy, between):
+    cluster = server_pool.get(Configuration(shards=1, extra=("--cluster-enabled", "yes")))
+    block = [
+        ("MULTI",),
+        ("SETRANGE", "{a}large", 8 * MIB, "x"),
+        between,
+        ("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "{a}small"),
+        ("EXISTS", "{a}large", "{a}small"),
+        ("DEL", "{a}large"),
+        ("EXEC",),
+    ]
+    answers = []
+    for each in (cluster.node(0), oracle):
+        with each.client() as client:
+            limit(client, policy, 2 * MIB)
+            answers.append(client.pipeline(block)[-1])
+            client.call("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+    assert answers[0] == answers[1]
+    assert answers[0].endswith(b"+OK\r\n:2\r\n:1\r\n")
+
+
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-ttl"])
 def test_memory_stays_within_the_limit_while_keys_are_written(server: Server, policy: str) -> None:
     with server.client() as client:

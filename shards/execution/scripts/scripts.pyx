@@ -41,7 +41,7 @@ from lua.scripts cimport (
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.confined cimport is_confined
-from protocol.envelope cimport RUN_ATOMIC, RUN_INTERNAL, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
+from protocol.envelope cimport RUN_ATOMIC, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.slots cimport key_slot
@@ -263,8 +263,8 @@ cdef class ShardScripts(Caller):
             runner.memory_limit.make_room()
         if self.attempt is not None:
             in_exec = self.attempt.in_exec
-        elif not in_exec and not (outer.flags & CALL_PORT and outer.flags & RUN_INTERNAL):
-            runner.request_us = 0       # a port's internal call is part of an asynchronous EXEC
+        elif not in_exec:
+            runner.request_us = 0
         self.is_full = runner.guards & GUARD_MEMORY and runner.memory_limit.is_full
         self.scripts.is_full = self.functions.is_full = self.is_full and not in_exec
         self.scripts.cluster = self.functions.cluster = outer.flags & CALL_PORT or outer.cluster
