@@ -381,7 +381,7 @@ class Replicas:
         slowest = max(self.all, key=self._limited_bytes, default=None)
         held = self._limited_bytes(slowest) - self._settings["repl-backlog-size"] if slowest else 0
         if self._memory_guard.is_exceeded(held) and slowest:
-            _log.warning("Too little memory is left for the output of replica %s", slowest.name)
+            _log.warning("Replica %s: too little memory is left for its output", slowest.name)
             self._drop_over_limit(slowest)
 
     def _enforce_limit(self, replica: Replica) -> None:
