@@ -142,7 +142,7 @@ class Connections:
         self.dispatcher.trim_idle()
         self.admission.evict_from_reserve(self.dispatcher.sessions)
         end_unread_hangups(self.dispatcher.sessions)
-        self.output_guard.check(self.dispatcher.slow_readers(UNSENT_BYTES_MIN))
+        self.output_guard.check(self.dispatcher.slow_readers(UNSENT_BYTES_MIN), now)
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()
 

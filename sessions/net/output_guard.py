@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 UNSENT_BYTES_MIN: Final = 256 << 10
 """A client with less unsent output is never disconnected."""
+STALL_SECONDS: Final = 5.0
+"""The socket's buffers can hide a steady reader's progress for this long."""
 FREE_SHARE_MIN: Final = 0.1
+"""Memory is short if less than this share is free, and also less than the unread output."""
 LOOKAHEAD_CHECKS: Final = 3
 LOOKAHEAD_SHARE_MAX: Final = 0.15
 """Growing pushes need room for that many further checks, up to this share of the memory.
@@ -36,18 +39,23 @@ logger = logging.getLogger("shardis")
 class OutputGuard:
     def __init__(self) -> None:
         self._unsent: Mapping[Session, int] = {}
+        self._stalled_at: dict[Session, float] = {}
 
     @property
     def is_watching(self) -> bool:
         return bool(self._unsent)
 
-    def check(self, unsent: Mapping[Session, int]) -> None:
+    def check(self, unsent: Mapping[Session, int], now: float) -> None:
         """If memory is short, evict the largest clients whose output has not shrunk.
 
-        Call this several times a second, with each slow reader's unsent bytes.
+        Unless the total is growing, they first get STALL_SECONDS to read. Call this several times
+        a second, with each slow reader's unsent bytes.
         """
         before, self._unsent = self._unsent, unsent
         stalled = [one for one in unsent if one in before and unsent[one] >= before[one]]
+        self._stalled_at = {one: self._stalled_at.get(one, now) for one in stalled}
+        if sum(unsent.values()) <= sum(before.values()):
+            stalled = [one for one in stalled if now - self._stalled_at[one] >= STALL_SECONDS]
         held = sum(unsent[one] for one in stalled)
         if held < RESERVE_BYTES_MIN or held < reserved_memory():  # the latter reads files
             return
@@ -56,7 +64,7 @@ class OutputGuard:
             one for one in stalled if not (one.monitoring is None and one.subscribed is None)
         ]
         growth = LOOKAHEAD_CHECKS * sum(unsent[one] - before[one] for one in endless)
-        needed = limit * FREE_SHARE_MIN + min(growth, limit * LOOKAHEAD_SHARE_MAX)
+        needed = min(held, limit * FREE_SHARE_MIN) + min(growth, limit * LOOKAHEAD_SHARE_MAX)
         for session in sorted(stalled, key=unsent.__getitem__, reverse=True):
             # A MONITOR's output has no end, and its feed takes memory in every process too.
             if free >= needed and (session.monitoring is None or free >= unsent[session]):

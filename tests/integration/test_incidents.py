@@ -7,6 +7,7 @@ import os
 import ssl
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -131,6 +132,18 @@ def test_an_unread_monitor_is_named_and_then_disconnected(watched):
         assert any(write()["evicted_clients"] == "1" for _ in range(400))
         assert "name=forgotten" in server.log()
         assert "disconnected" in findings(server)["buffers"]
+
+
+def test_a_slow_reader_keeps_its_reply_while_memory_is_short(start):
+    server = start("--memory-limit 100mb")  # the processes alone take that much
+    with server.client() as client:
+        assert client.call("SET", "large", MEGABYTE * 20) == OK
+        client.send(encode("GET", "large"))
+        until(lambda: int(info(server, "memory")["mem_clients_normal"]) > 10 << 20)
+        time.sleep(1.5)
+        assert client.read_reply() == bulk(MEGABYTE * 20)
+        client.send(encode("GET", "large"))
+        until(lambda: info(server, "stats")["evicted_clients"] == "1", 20)
 
 
 def test_a_full_server_asks_for_no_password(watched):
