@@ -10,7 +10,7 @@ from actors.system.footprint import SAVE_BYTES
 STEP_BYTES: Final = 4 << 20
 """The growth between two readings of the free memory."""
 MARGIN_BYTES: Final = 32 << 20
-"""What this buffer and others may take until the next readings."""
+"""What this buffer and others may take until the next readings. A small server keeps less free."""
 
 
 class GrowthGuard:
@@ -30,5 +30,6 @@ class GrowthGuard:
                 self._read_at, self._was_short = max(size + STEP_BYTES, SAVE_BYTES), False
             return False
         self._read_at = size + STEP_BYTES
-        was_short, self._was_short = self._was_short, container.spare_memory() < MARGIN_BYTES
+        margin = min(MARGIN_BYTES, container.reserved_memory())
+        was_short, self._was_short = self._was_short, container.spare_memory() < margin
         return was_short and self._was_short

@@ -18,5 +18,14 @@ from actors.system.growth_guard import MARGIN_BYTES, GrowthGuard
 )
 def test_a_buffer_is_given_up_only_if_it_keeps_growing(monkeypatch, spare, megabytes, given_up_at):
     monkeypatch.setattr(container, "spare_memory", lambda: spare)
+    monkeypatch.setattr(container, "memory_bytes", lambda: 4 << 30)
     guard = GrowthGuard()
     assert next((size for size in megabytes if guard.is_exceeded(size << 20)), None) == given_up_at
+
+
+@pytest.mark.parametrize(("free_mb", "gives_up"), [(16, False), (15, True)])
+def test_a_small_server_may_use_nearly_all_its_memory(monkeypatch, free_mb, gives_up):
+    monkeypatch.setattr(container, "memory_bytes", lambda: 256 << 20)
+    monkeypatch.setattr(container, "free_memory_bytes", lambda: free_mb << 20)
+    guard = GrowthGuard()
+    assert any(guard.is_exceeded(size << 20) for size in range(100)) == gives_up
