@@ -110,8 +110,7 @@ def render(logs: Path) -> Report:
         **{name: run[name] for name in ("suite", "tools")},
         "settings": " and ".join(settings) or "its default settings",
         "commit": _commit(machine),
-        "reruns": f"\n{len(reruns)} of the {len(results)} units ran separately, on later commits."
-        * bool(reruns),
+        "reruns": f"\n{len(reruns)} of the {len(results)} units ran separately." * bool(reruns),
         "date": machine["time"][:10],
         "totals": totals,
         "units": "\n".join([f"| **Total** | {totals} | |", *_unit_rows(results, counts, reruns)]),
