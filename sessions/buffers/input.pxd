@@ -10,7 +10,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.resp cimport Progress
 
 cdef enum:
-    INPUT_KEEP_BYTES = 16384            # a larger empty buffer is given back
+    INPUT_KEEP_BYTES = 4096             # a larger empty buffer is given back
 
 cdef struct Input:
     Buffer buffer

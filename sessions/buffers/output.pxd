@@ -1,25 +1,29 @@
-"""What a connection still has to send: a buffer for ordinary replies, blocks for large ones.
+"""What a connection still has to send: a list of blocks, and then a tail that is being filled.
 
-client-output-buffer-limit is looked at before each write, about once in a second, and while a shard
-executes a pipeline of its own port (see Session.exceeds_output_limit). Without one, as redis-server
-has none for normal clients, a client that does not read what it asks for takes memory until it is
-closed.
-
-The bytes are those of the blocks, in order, and then the tail's. A block may stand for memory that
-has not arrived yet (`ready` false); nothing behind it can be sent before it is filled.
+Contract
+1. `output_append` keeps the tail within CHUNK_BYTES, by turning it into a block when it is full.
+   Whoever writes to the tail directly calls `output_limit_tail` afterwards.
+2. Any memory can be a block, with its own `release`. It is released as soon as it has been sent, so
+   an output holds its unsent bytes and at most one block more.
+3. A block may stand for memory that has not arrived yet (`ready` false). Nothing behind it can be
+   sent until it is filled.
+4. An empty output keeps at most OUTPUT_KEEP_BYTES. Larger buffers go to a small pool, which all
+   outputs of the process share. So only the thread that serves clients may use outputs.
 """
 
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
+from posix.uio cimport iovec
 
-from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.native cimport out_of_memory
+from protocol.buffer cimport Buffer, buffer_free
+from protocol.native cimport likely, out_of_memory, unlikely
 
 ctypedef void (*block_release)(void *block) noexcept nogil
 
 cdef enum:
-    OUTPUT_KEEP_BYTES = 65536           # a larger empty tail is given back
+    CHUNK_BYTES = 65536
+    OUTPUT_KEEP_BYTES = 2048
     SPLICED_KEEP_BYTES = 256    # the buffer of an emptied output that its next user may have
 
 cdef struct Block:
@@ -38,10 +42,30 @@ cdef struct Output:
     Block *last
     Buffer tail
     size_t sent  # bytes already sent of the first block, or of the tail without blocks
+    Block *uncounted            # the first block that `counted` lacks; NULL: it has them all
+    size_t counted              # the size of the blocks before that one, which are all ready
 
+cdef struct Shared:             # bytes that several outputs send; they follow this header
+    uint64_t users
+    size_t size
 
-cdef inline void _release_buffer(void *block) noexcept nogil:
-    free((<Block *>block).data)
+# All bytes that outputs have ever allocated, which tells how fast the process may be growing.
+cdef uint64_t output_allocated
+
+cdef void release_buffer(void *block) noexcept nogil    # for a block whose `data` is from malloc
+# Turn the tail into a block, so that something can be queued after it.
+cdef void output_seal(Output *output) noexcept nogil
+# Make the tail larger, if the pool has a buffer for it.
+cdef void output_borrow(Output *output) noexcept nogil
+cdef void _append_chunks(Output *output, const char *data, size_t n) noexcept nogil
+cdef void _recycle(Buffer *buffer) noexcept nogil
+
+# A copy of these bytes, with the caller as its first user.
+cdef Shared *shared_new(const char *data, size_t n) noexcept nogil
+cdef void shared_release(Shared *shared) noexcept nogil
+cdef void output_append_shared(Output *output, Shared *shared) noexcept nogil
+# The memory that it holds, with shared blocks divided among their users. O(blocks)
+cdef size_t output_share(const Output *output) noexcept nogil
 
 
 cdef inline Block *block_new() noexcept nogil:
@@ -57,51 +81,48 @@ cdef inline void block_free(Block *block) noexcept nogil:
     free(block)
 
 
-cdef inline void _push(Output *output, Block *block) noexcept nogil:
-    block.next = NULL
+cdef inline void _link(Output *output, Block *first, Block *last) noexcept nogil:
     if output.last == NULL:
-        output.first = block
+        output.first = first
     else:
-        output.last.next = block
-    output.last = block
+        output.last.next = first
+    output.last = last
+    if output.uncounted == NULL:
+        output.uncounted = first
 
 
-cdef inline void output_seal(Output *output) noexcept nogil:
-    """Turn the tail into a block, so that something can be queued after it."""
-    cdef Block *block
-    if output.tail.used == 0:
-        return
-    block = block_new()
-    block.data = output.tail.data
-    block.size = output.tail.used
-    block.release = _release_buffer
-    block.ready = True
-    memset(&output.tail, 0, sizeof(Buffer))
-    _push(output, block)
+cdef inline void output_append(Output *output, const void *data, size_t n) noexcept nogil:
+    if unlikely(output.tail.size - output.tail.used < n):
+        _append_chunks(output, <const char *>data, n)
+    elif likely(n):
+        memcpy(output.tail.data + output.tail.used, data, n)
+        output.tail.used += n
+
+
+cdef inline void output_limit_tail(Output *output) noexcept nogil:
+    if unlikely(output.tail.used >= CHUNK_BYTES):
+        output_seal(output)
 
 
 cdef inline void output_append_block(Output *output, Block *block) noexcept nogil:
     output_seal(output)
-    _push(output, block)
+    block.next = NULL
+    _link(output, block, block)
 
 
 cdef inline void output_splice(Output *output, Output *other) noexcept nogil:
     """Move all that `other` holds after `output`; `other` (nothing of it sent) is left empty, maybe
     with a small buffer."""
     if other.first == NULL:
-        buffer_append(&output.tail, other.tail.data, other.tail.used)
+        output_append(output, other.tail.data, other.tail.used)
         other.tail.used = 0
         if other.tail.size > SPLICED_KEEP_BYTES:
-            buffer_free(&other.tail)
+            _recycle(&other.tail)
         return
     output_seal(output)
-    if output.last == NULL:
-        output.first = other.first
-    else:
-        output.last.next = other.first
-    output.last = other.last
+    _link(output, other.first, other.last)
     if output.tail.data != NULL:
-        buffer_free(&output.tail)
+        _recycle(&output.tail)
     output.tail = other.tail
     memset(other, 0, sizeof(Output))
 
@@ -110,10 +131,19 @@ cdef inline bint output_empty(const Output *output) noexcept nogil:
     return output.first == NULL and output.tail.used == 0
 
 
-cdef inline size_t output_bytes(const Output *output) noexcept nogil:
-    """Bytes that are here and not yet sent. O(blocks)."""
-    cdef size_t total = output.tail.used
-    cdef const Block *block = output.first
+cdef inline bint output_has_arrived(Output *output) noexcept nogil:
+    """Whether all blocks are ready. Amortized O(1)"""
+    while output.uncounted != NULL and output.uncounted.ready:
+        output.counted += output.uncounted.size
+        output.uncounted = output.uncounted.next
+    return output.uncounted == NULL
+
+
+cdef inline size_t output_bytes(Output *output) noexcept nogil:
+    """Bytes that are here and not yet sent. Amortized O(blocks behind one that is not ready)"""
+    output_has_arrived(output)
+    cdef size_t total = output.counted + output.tail.used
+    cdef const Block *block = output.uncounted
     while block != NULL:
         total += block.size
         block = block.next
@@ -137,6 +167,10 @@ cdef inline void output_free(Output *output) noexcept nogil:
 cdef inline void output_pop_block(Output *output) noexcept nogil:
     """Drop the first block, which is sent."""
     cdef Block *block = output.first
+    if block == output.uncounted:
+        output.uncounted = block.next
+    else:
+        output.counted -= block.size
     output.first = block.next
     if output.first == NULL:
         output.last = NULL
@@ -144,25 +178,57 @@ cdef inline void output_pop_block(Output *output) noexcept nogil:
     block_free(block)
 
 
-cdef inline void output_clear_tail(Output *output) noexcept nogil:
-    """Forget the tail, which is sent."""
-    output.sent = 0
-    output.tail.used = 0
-    if output.tail.size > OUTPUT_KEEP_BYTES:
-        buffer_free(&output.tail)
+cdef inline int output_peek(const Output *output, iovec *parts, int parts_max,
+                            size_t *size) noexcept nogil:
+    """List what can be sent now, up to `size` bytes. Sets `size`, and returns the count."""
+    cdef const Block *block = output.first
+    cdef size_t start = output.sent, left = size[0]
+    cdef int count = 0
+    while block != NULL and block.ready and left and count < parts_max:
+        parts[count] = iovec(block.data + start, min(block.size - start, left))
+        left -= parts[count].iov_len
+        count += 1
+        start = 0
+        block = block.next
+    if block == NULL and output.tail.used and left and count < parts_max:
+        parts[count] = iovec(output.tail.data + start, min(output.tail.used - start, left))
+        left -= parts[count].iov_len
+        count += 1
+    size[0] -= left
+    return count
+
+
+cdef inline void output_consume(Output *output, size_t n) noexcept nogil:
+    """Release the first n bytes that `output_peek` has listed, which are sent."""
+    n += output.sent
+    while unlikely(output.first != NULL) and output.first.ready and n >= output.first.size:
+        n -= output.first.size
+        output_pop_block(output)
+    if unlikely(output.first != NULL or n < output.tail.used):
+        output.sent = n
+        return
+    output.sent = output.tail.used = 0
+    if unlikely(output.tail.size > OUTPUT_KEEP_BYTES):
+        _recycle(&output.tail)
 
 
 cdef inline bint output_is_whole(const Output *output) noexcept nogil:
     """Whether its invariants hold; for `check`. O(blocks)"""
     cdef const Block *block = output.first
     cdef const Block *last = NULL
+    cdef size_t counted = 0
+    cdef bint is_counted = True
     while block != NULL:
-        if block.orphan or (block.data == NULL and (block.size or block.ready)):
+        is_counted = is_counted and block != output.uncounted
+        if block.orphan or (block.data == NULL and (block.size or block.ready)) or (
+                is_counted and not block.ready):
             return False
+        counted += block.size if is_counted else 0
         last = block
         block = block.next
     return (
         output.last == last
+        and output.counted == counted and is_counted == (output.uncounted == NULL)
         and output.tail.used <= output.tail.size
         and output.sent <= (output.tail.used if output.first == NULL else output.first.size)
     )

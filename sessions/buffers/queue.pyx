@@ -6,12 +6,15 @@ from libc.stdint cimport int32_t, uint16_t, uint32_t
 
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader
+from protocol.native cimport unlikely
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 
 cdef enum:
     FIRST_BYTES = 512
-    KEEP_BYTES = 16384          # larger buffers are given back after EXEC
+    KEEP_BYTES = 4096           # larger buffers are given back after EXEC
+    HEAP_BYTES_MAX = 8 << 20    # growing further in the heap would leave each smaller copy behind
+    MAPPED_BYTES = 64 << 20     # malloc always maps this much, and then grows it without copying
 
 
 cdef list split_command(const char *raw):
@@ -126,6 +129,9 @@ cdef class CommandQueue:
         if self.failed:
             return              # EXEC will do nothing: no sense in keeping more
         buffer_append(&self.headers, header, sizeof(CommandHeader))
+        if unlikely(self.raw.used + header.length > HEAP_BYTES_MAX) and (
+                self.raw.size < MAPPED_BYTES):
+            buffer_reserve(&self.raw, <size_t>MAPPED_BYTES - self.raw.used)
         buffer_append(&self.raw, raw, header.length)
         self.count += 1
         self.flags |= flags

@@ -242,7 +242,7 @@ cdef class ClientListEntry(ClientState):
     cdef size_t memory(self):
         return (
             <size_t>Py_TYPE(self).tp_basicsize + touched(&self.input.buffer) + self.unsent()
-            + touched(&self.output.tail) - self.output.tail.used
+            + self.output.sent + touched(&self.output.tail) - self.output.tail.used
             + self.ring.size * sizeof(Pending) + coordinated_bytes(self)
             # Small arguments are free, so that setting the limit does not exceed it.
             + (self.argument_bytes if self.argument_bytes > UNTOUCHED_BYTES_MIN else 0)

@@ -6,9 +6,8 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint32_t
 
-from protocol.buffer cimport buffer_append
 from protocol.native cimport unlikely
-from sessions.buffers.output cimport Output
+from sessions.buffers.output cimport Output, output_append
 from sessions.buffers.ring cimport Pending, ring_at
 from sessions.core.exposure cimport EXPOSED_BY_PUSH, expose
 from sessions.core.replies cimport ClientOutput
@@ -32,8 +31,8 @@ cdef class ClientPushes(ClientOutput):
         if unlikely(self.attention & ATTENTION_SUBSCRIBED):
             self.rules.subscriptions.settle()
         output = self.push_output(shard)
-        buffer_append(&output.tail, head, n)
-        buffer_append(&output.tail, rest, m)
+        output_append(output, head, n)
+        output_append(output, rest, m)
         return 0
 
     cdef Output *push_output(self, int32_t shard) noexcept:
@@ -69,7 +68,7 @@ cdef class ClientPushes(ClientOutput):
     def say(self, bytes data not None):
         """Send something ahead of the reply of the barrier that runs."""
         if not self.state & STATE_CLOSED:
-            buffer_append(&self.output.tail, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+            output_append(&self.output, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
             self.mark_dirty()
 
     def release_pushes(self):
@@ -96,7 +95,7 @@ cdef class ClientPushes(ClientOutput):
             for time_ns, push in pushes:
                 if time_ns:     # else it confirms a subscription
                     expose(self, EXPOSED_BY_PUSH)
-                buffer_append(&self.output.tail, PyBytes_AS_STRING(push), PyBytes_GET_SIZE(push))
+                output_append(&self.output, PyBytes_AS_STRING(push), PyBytes_GET_SIZE(push))
         return 0
 
     cdef int release_after_barrier(self) except -1:
@@ -104,5 +103,5 @@ cdef class ClientPushes(ClientOutput):
         pushes = b"".join(self.after_barrier)
         self.after_barrier = None
         expose(self, EXPOSED_BY_PUSH)
-        buffer_append(&self.output.tail, PyBytes_AS_STRING(pushes), PyBytes_GET_SIZE(pushes))
+        output_append(&self.output, PyBytes_AS_STRING(pushes), PyBytes_GET_SIZE(pushes))
         return 0

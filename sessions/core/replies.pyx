@@ -5,11 +5,13 @@ from sessions.stats.disconnections import close_for_output
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint32_t, uint64_t
+from posix.uio cimport iovec
 
-from protocol.buffer cimport buffer_append
 from protocol.envelope cimport RUN_REPLY_OFF
 from protocol.native cimport likely, unlikely
-from sessions.buffers.output cimport Output, output_clear_tail, output_empty, output_pop_block
+from sessions.buffers.output cimport (
+    Output, output_append, output_consume, output_empty, output_peek,
+)
 from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty, ring_last, ring_open
 from sessions.core.client_list cimport OUTPUT_FREE_BYTES, ClientListEntry
 from sessions.core.rules cimport CLASS_REPLICA, ClientRules
@@ -34,14 +36,14 @@ cdef class ClientOutput(ClientListEntry):
             return
         self.unchecked += n
         if ring_is_empty(&self.ring):
-            buffer_append(&self.output.tail, data, n)
+            output_append(&self.output, data, n)
             self.mark_dirty()
             return
         last = ring_last(&self.ring)
         if last.shard >= 0 or not last.done:
             last = self.open_pending(-1, 0, 0, False)
             last.done = True
-        buffer_append(&last.output.tail, data, n)
+        output_append(&last.output, data, n)
 
     cdef int _fail(self, int32_t id, bytes message) except -1:
         """Answer with an error of a command that has run here."""
@@ -73,29 +75,12 @@ cdef class ClientOutput(ClientListEntry):
         """What can be sent now, up to so many bytes; for drivers in Python. O(bytes)."""
         cdef Output *output = &self.output
         cdef list parts = []
-        cdef const char *data
-        cdef size_t size, n
-        while bytes_max:
-            if output.first != NULL:
-                if not output.first.ready:
-                    break
-                data = output.first.data
-                size = output.first.size
-            else:
-                data = output.tail.data
-                size = output.tail.used
-                if size == 0:
-                    break
-            n = min(size - output.sent, bytes_max)
-            parts.append(PyBytes_FromStringAndSize(data + output.sent, n))
-            bytes_max -= n
-            output.sent += n
-            if output.sent < size:
-                break
-            if output.first != NULL:
-                output_pop_block(output)
-            else:
-                output_clear_tail(output)
+        cdef iovec part
+        cdef size_t size = bytes_max
+        while output_peek(output, &part, 1, &size):
+            parts.append(PyBytes_FromStringAndSize(<const char *>part.iov_base, size))
+            output_consume(output, size)
+            size = bytes_max = bytes_max - size
         if parts:
             self.active_ms = self.rules.now_ms
         return parts[0] if len(parts) == 1 else b"".join(parts)

@@ -22,6 +22,7 @@ from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
+from posix.uio cimport iovec
 
 from actors.ipc.page cimport atomic_load
 from protocol.buffer cimport buffer_free, buffer_reserve
@@ -31,7 +32,7 @@ from sessions.buffers.arrival cimport (
     keep_arrivals_apart, peek_arrival, receive_stamped, stamp_arrivals,
 )
 from sessions.core.dispatcher cimport Dispatcher
-from sessions.buffers.output cimport Output, output_clear_tail, output_pop_block
+from sessions.buffers.output cimport Output, output_consume, output_limit_tail, output_peek
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.exposure cimport armed_events, exposure
 from sessions.core.session cimport (
@@ -43,6 +44,10 @@ from sessions.net.tls_stream cimport TLS_ENDED, TLS_OPEN, TlsStream
 from sessions.push.subscriptions cimport Subscriptions
 
 cdef extern from "sys/socket.h" nogil:
+    struct msghdr:
+        iovec *msg_iov
+        size_t msg_iovlen
+    ssize_t sendmsg(int, const msghdr *, int)
     ssize_t c_send "send"(int, const void *, size_t, int)
     ssize_t c_recv "recv"(int, void *, size_t, int)
     int MSG_NOSIGNAL
@@ -71,6 +76,7 @@ cdef enum:
     LARGE_READ_BYTES_MAX = 1 << 20      # read at once of a large value
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
+    SEND_PARTS_MAX = 64                 # blocks in one system call
     WEIGHED_BYTES_MIN = 16384           # a larger client is weighed before and after each write
     BUSY_EVENTS_MIN = 4                 # fewer: the next ones are not worth another look yet
     LINGER_PERIODS_MAX = 4              # a round trip can take several under load
@@ -143,6 +149,16 @@ cdef inline char *overlap_of(Reactor reactor, int fd) noexcept:
         memset(buffer_reserve(&reactor.overlaps, missing), 0, missing)
         reactor.overlaps.used += missing
     return reactor.overlaps.data + fd
+
+
+cdef inline ssize_t send_parts(int fd, iovec *parts, int count) noexcept:
+    cdef msghdr message
+    if likely(count == 1):
+        return c_send(fd, parts.iov_base, parts.iov_len, MSG_NOSIGNAL | MSG_DONTWAIT)
+    memset(&message, 0, sizeof(message))
+    message.msg_iov = parts
+    message.msg_iovlen = count
+    return sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT)
 
 
 cdef size_t burst_length(Session session, char *data, size_t n, int64_t arrived_ns) noexcept:
@@ -549,7 +565,8 @@ cdef class Reactor(Poller):
     cdef int _flush_session(self, Session session) except -1:
         cdef Output *output = &session.output
         cdef ssize_t n
-        cdef char *data
+        cdef iovec parts[SEND_PARTS_MAX]
+        cdef int count
         cdef size_t size, left = SEND_BYTES_MAX
         cdef TlsStream tls = tls_of(self, session.fd)
         if unlikely(session.close_over_limit()):
@@ -563,21 +580,14 @@ cdef class Reactor(Poller):
         if unlikely(self.held is not None):
             left = min(left, self.held.sendable(session))
         while left:
-            if unlikely(output.first != NULL):
-                if not output.first.ready:
-                    break
-                data = output.first.data
-                size = output.first.size
-            else:
-                data = output.tail.data
-                size = output.tail.used
-                if size == 0:
-                    break
+            size = left
+            count = output_peek(output, parts, SEND_PARTS_MAX if tls is None else 1, &size)
+            if count == 0:
+                break
             if tls is None:
-                n = c_send(session.fd, data + output.sent, min(size - output.sent, left),
-                           MSG_NOSIGNAL | MSG_DONTWAIT)
+                n = send_parts(session.fd, parts, count)
             else:
-                n = tls.send(data + output.sent, min(size - output.sent, left))
+                n = tls.send(<const char *>parts[0].iov_base, size)
             if unlikely(n < 0):
                 if errno == EINTR:
                     continue
@@ -588,17 +598,12 @@ cdef class Reactor(Poller):
             self.writes += 1
             self.output_bytes += n
             session.active_ms = self.dispatcher.now_ms
-            output.sent += n
+            output_consume(output, n)
             left -= n
             if unlikely(self.held is not None):
                 self.held.note_sent(session, n)
-            if unlikely(output.sent < size):
+            if likely(output.first == NULL and output.tail.used == 0) or <size_t>n < size:
                 break
-            if unlikely(output.first != NULL):
-                output_pop_block(output)
-                continue
-            output_clear_tail(output)
-            break
         if is_weighed:
             session.weigh()
             if session.state & STATE_CLOSED:
@@ -609,6 +614,7 @@ cdef class Reactor(Poller):
             session.state or armed_events(session) != <uint32_t>EPOLLIN
             or output.tail.used or output.first != NULL
         ):
+            output_limit_tail(output)
             self._arm(session)
         return 0
 

@@ -7,8 +7,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.dict cimport PyDict_Next
 from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from cpython.ref cimport PyObject
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
-from libc.stdlib cimport free, malloc
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -19,11 +18,13 @@ from protocol.envelope cimport (
     ForwardHeader, ReadHeader, SubscribeHeader, SubscriptionEntry,
 )
 from protocol.glob cimport glob_match
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.native_knobs cimport Knob, at_least, knob
 from protocol.reply cimport Reply, reply_bulk
 from protocol.slots cimport key_slot
-from sessions.buffers.output cimport Block, Output, block_new, output_append_block
+from sessions.buffers.output cimport (
+    Output, Shared, output_append, output_append_shared, shared_new, shared_release,
+)
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport STATE_CLOSED, Session, Subscribed
 from sessions.push.ordering cimport FORWARD_HOLD, FORWARD_LIFT, FORWARD_SERIAL, MessageOrder
@@ -34,6 +35,7 @@ cdef enum:
     GATHERED_MIN = 4            # clients: for fewer, messages are not gathered
     GATHERED_BYTES_MAX = 65536
     GATHERED_SHARED_MIN = 1024  # of what was gathered: a copy for each of many takes longer
+    LAGGING_SHARED_MIN = 512    # for a subscriber with a backlog, which would keep its copy
 
 # Subscribers share one copy of a message of this size.
 cdef Knob SHARED_BYTES_MIN = knob("shared-message-bytes", 16384, lowest=32)
@@ -42,38 +44,6 @@ ORDER_CHECK_SECONDS = 0.25
 """Messages stop waiting for another shard's after two such periods without progress."""
 
 logger = logging.getLogger("shardis")
-
-
-cdef struct Shared:             # a large message that several clients are sent; it follows
-    uint64_t users
-
-
-cdef void release_shared(void *block) noexcept nogil:
-    cdef Shared *shared = <Shared *><uintptr_t>(<Block *>block).context[0]
-    shared.users -= 1
-    if shared.users == 0:
-        free(shared)
-
-
-cdef Shared *share(const Buffer *message) noexcept nogil:
-    """A copy for many, with us as its first user."""
-    cdef Shared *shared = <Shared *>malloc(sizeof(Shared) + message.used)
-    if shared == NULL:
-        out_of_memory(message.used)
-    shared.users = 1
-    memcpy(shared + 1, message.data, message.used)
-    return shared
-
-
-cdef void append_shared(Output *output, Shared *shared, size_t n) noexcept nogil:
-    cdef Block *block = block_new()
-    shared.users += 1
-    block.data = <char *>(shared + 1)
-    block.size = n
-    block.context[0] = <uint64_t><uintptr_t>shared
-    block.release = release_shared
-    block.ready = True
-    output_append_block(output, block)
 
 
 @cython.final
@@ -526,7 +496,8 @@ cdef class Subscriptions:
         cdef Buffer *form
         cdef size_t shared_min = (
             <size_t>GATHERED_SHARED_MIN if forms == self.gathered else SHARED_BYTES_MIN.value)
-        cdef bint large = forms[0].used >= shared_min and len(receivers) > 1
+        cdef bint may_share = len(receivers) > 1 and (
+            forms[0].used >= LAGGING_SHARED_MIN or at_least(forms[0].used, SHARED_BYTES_MIN))
         cdef Shared *shared[2]
         cdef int i
         shared[0] = shared[1] = NULL
@@ -548,19 +519,15 @@ cdef class Subscriptions:
                     (self.time_ns, PyBytes_FromStringAndSize(form.data, form.used)))
                 continue
             output = session.push_output(shard)
-            # One that is slow gets a copy of what is small: it may come to have many.
-            if unlikely(large) and (
-                    at_least(forms[0].used, SHARED_BYTES_MIN) or output.first == NULL):
+            if unlikely(may_share) and (output.first != NULL or form.used >= shared_min):
                 if shared[i] == NULL:
-                    shared[i] = share(form)
-                append_shared(output, shared[i], form.used)
+                    shared[i] = shared_new(form.data, form.used)
+                output_append_shared(output, shared[i])
             else:
-                buffer_append(&output.tail, form.data, form.used)
+                output_append(output, form.data, form.used)
         for i in range(2):
             if shared[i] != NULL:
-                shared[i].users -= 1
-                if shared[i].users == 0:
-                    free(shared[i])
+                shared_release(shared[i])
         return 0
 
     @property

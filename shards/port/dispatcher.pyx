@@ -23,7 +23,10 @@ from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
 from sessions.core.dispatcher cimport Dispatcher
-from sessions.buffers.output cimport Block, Output, block_new, output_append_block
+from sessions.buffers.output cimport (
+    OUTPUT_KEEP_BYTES, Block, Output, block_new, output_append_block, output_borrow,
+    output_limit_tail,
+)
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.push.tracking cimport Trackers
 from sessions.core.session cimport (
@@ -666,6 +669,7 @@ cdef class LocalDispatcher(Dispatcher):
                             runner.shard.blob = NULL
                     elif unlikely(ran & RAN_BLOB):
                         self._append_blob(output)
+                    output_limit_tail(output)
                 raw += header.length
         finally:
             effects_end(store)
@@ -762,6 +766,9 @@ cdef class LocalDispatcher(Dispatcher):
                 self._append_blob(output)
                 start = 0
             replied += out.used - start
+            if unlikely(out.used > OUTPUT_KEEP_BYTES // 2):
+                output_limit_tail(output)
+                output_borrow(output)
             if unlikely(ran & RAN_BLOCKED):
                 self._block(session, call)
             if unlikely(self.tracking.due):

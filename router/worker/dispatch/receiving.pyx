@@ -9,7 +9,6 @@ from libc.stdint cimport int32_t, uint8_t, uint32_t, uintptr_t
 from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link, Message, message_move_zmq, message_release, zmq_message_close
-from protocol.buffer cimport buffer_append
 from protocol.claim_part cimport CLAIMS
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_REPLIES,
@@ -32,7 +31,7 @@ from router.worker.dispatch.shard_set cimport shard_add, shard_after, shard_remo
 from router.worker.dispatch.state cimport WorkerState, executed_of, duplicate
 from router.worker.dispatch.weighing cimport WEIGHED_BYTES_MIN, weigh_reply
 from sessions.buffers.output cimport (
-    Block, Output, _release_buffer, block_free, block_new, output_append_block,
+    Block, Output, block_free, block_new, output_append, output_append_block, release_buffer,
 )
 from sessions.buffers.ring cimport Pending, ring_at, ring_has
 from sessions.core.session cimport (
@@ -264,7 +263,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
             take_returned(worker, session, pending, part, data)
     elif likely(not session.state & STATE_CLOSED):
         output = session.output_for(part.sequence)
-        buffer_append(&output.tail, data, part.bytes)
+        output_append(output, data, part.bytes)
     if unlikely(session.pinned >= 0):
         executed_of(worker, session.slot)[0] += executed_ns(part)
         if unlikely(slow_count(part)):
@@ -340,7 +339,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
             block.release = release_zmq_block
         else:
             block.data = duplicate(message.data, message.size)
-            block.release = _release_buffer
+            block.release = release_buffer
             message_release(&message)
         block.ready = True
         if waiting is None:

@@ -25,7 +25,7 @@ from router.worker.dispatch.split_request cimport (
 from router.worker.dispatch.stream_reads cimport match_streams
 from router.worker.dispatch.weighing cimport weigh_reply
 from sessions.buffers.output cimport (
-    Output, output_bytes, output_free, output_pop_block, output_seal, output_splice,
+    Output, output_append, output_bytes, output_free, output_pop_block, output_seal, output_splice,
 )
 from sessions.buffers.queue cimport split_command
 from sessions.buffers.ring cimport Pending, ring_at
@@ -287,7 +287,7 @@ cdef class MergedRequest(CountedRequest):
                 output_splice(output, &participant.output)
         elif self.policy in (POLICY_SUCCEEDED, POLICY_SINGLE) or is_merged(self.policy) or (
                 not is_exec and is_error(reply)):
-            buffer_append(&output.tail, reply.data, reply.size)
+            output_append(output, reply.data, reply.size)
         elif self.policy == POLICY_SUM:
             reply_integer(&output.tail, <int64_t>self.total)
         elif self.policy == POLICY_STREAMS and self.total == 0:
@@ -297,9 +297,8 @@ cdef class MergedRequest(CountedRequest):
                 reply_header(&output.tail, c"%" if self.run.resp == 3 else c"*", self.total)
             else:
                 reply_header(&output.tail, c"*", self.item_count)
-            buffer_reserve(&output.tail, size)
             for item in self.items[:self.item_count]:
-                buffer_append(&output.tail, item.reply.data, item.reply.size)
+                output_append(output, item.reply.data, item.reply.size)
         if size > BULK_BYTES_MIN:
             output_seal(output)         # a block is not copied again, and is freed once sent
         return 0

@@ -9,6 +9,7 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link, release_memory
 from actors.ipc.page cimport SHARDS_MAX
+from actors.ipc.pieces cimport send_block
 from protocol.buffer cimport Buffer, buffer_free
 from protocol.confined cimport CONFINED
 from protocol.cross cimport CROSS_COMPUTE
@@ -167,7 +168,10 @@ cdef class WorkerState(Batches):
         if likely(memory == NULL):
             run.bytes = size
         else:
-            (<Link>self.bulk_links[shard]).send_owned(<char *>raw, size, release_memory, memory)
+            if flags & RUN_ATOMIC and raw == memory:
+                send_block(self.bulk_links[shard], memory, size)
+            else:
+                (<Link>self.bulk_links[shard]).send_owned(<char *>raw, size, release_memory, memory)
             state.bulk_sent += 1
             session.sent_bulk = True
             mark_due(self, shard, True)

@@ -25,6 +25,7 @@ Contract
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from actors.ipc.mailbox cimport Link
+from actors.ipc.pieces cimport Joiner
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
@@ -42,6 +43,7 @@ cdef class Peer:                # the state of one pair of links
     cdef Outlet outlet          # for sending on `link`
     cdef uint32_t bulk_sent     # number of the last bulk message
     cdef uint32_t bulk_received
+    cdef Joiner joiner          # for receiving on `bulk_link`
     cdef uint64_t unread        # bytes sent and not known to be read
     cdef bint stalled           # too many are
     cdef Buffer served          # parts for the next message: unblocked commands, invalidations
@@ -92,7 +94,8 @@ cdef class Answers(Answerer):
 
     cdef uint32_t add_links(self, Link link, Link bulk_link) except? 0xFFFFFFFF
     cdef int execute(self, const CommandHeader *header, const Key *key, const char *raw) except -1
-    cdef int execute_all(self, const RunHeader *run, const char *raw) except -1
+    # `frees`: give the commands' pages back as they run.
+    cdef int execute_all(self, const RunHeader *run, const char *raw, bint frees=*) except -1
     cdef void open_part(self, const RunHeader *run) noexcept
     cdef void close_part(self, uint8_t status, bint has_bulk) noexcept
     cdef int finish_part(self, bytes replies, uint32_t commands) except -1

@@ -9,6 +9,7 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link, release_function, release_memory
+from actors.ipc.pieces cimport Joiner, release_pages
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
@@ -57,6 +58,7 @@ cdef struct Pieces:                         # of one reply; ZeroMQ's I/O thread 
 cdef enum:
     PART_BYTES_MAX = 1 << 30
     OUT_KEEP_BYTES = 1 << 20
+    EXECUTED_BYTES_MAX = 1 << 20            # of a large block: then their pages are freed
     PIECES_MIN = 8                          # with fewer, only a long read's reply is split
     NOTABLE_NS = 100_000                    # a command of an EXEC gets its own time from here on
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
@@ -78,6 +80,7 @@ cdef class Peer:
         self.link = link
         self.outlet = Outlet(link, number)
         self.bulk_link = bulk_link
+        self.joiner = Joiner()
         self.bulk_sent = self.bulk_received = COUNTER_START
         self.returned = {}
         self.runs = {}
@@ -780,7 +783,7 @@ cdef class Answers(Answerer):
         buffer_append(&peer.served, reply.data, part.bytes)
         return 0
 
-    cdef int execute_all(self, const RunHeader *run, const char *raw) except -1:
+    cdef int execute_all(self, const RunHeader *run, const char *raw, bint frees=False) except -1:
         """Execute a run atomically, at one time and as one AOF record. O(commands)
 
         An EXEC is answered by one array. A one-phase write has a reply for each command.
@@ -805,6 +808,7 @@ cdef class Answers(Answerer):
         cdef uint64_t begun = self.runner.begun
         cdef uint32_t tentative = 0
         cdef size_t read_bytes = 0
+        cdef const char *kept = raw
         cdef int ran
         if label == NULL:
             reply_header(&self.out, c"*", run.commands)
@@ -824,6 +828,9 @@ cdef class Answers(Answerer):
                 execute_limited(self, &headers[i], &key, raw, &read_bytes)
                 self.split_part()
                 raw += headers[i].length
+                if unlikely(frees) and raw - kept > EXECUTED_BYTES_MAX:
+                    release_pages(kept, raw)
+                    kept = raw
         finally:
             effects_end(self.store)
             self.counted = 1

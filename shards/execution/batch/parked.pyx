@@ -9,6 +9,7 @@ from shards.execution.batch.series_reading import SERIES_STARTERS
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
+from actors.ipc.pieces cimport is_joined
 from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
@@ -112,11 +113,12 @@ cdef inline void note_write(ParkedRuns parks) noexcept:
     parks.written = parks.locks.position
 
 
-cdef int execute_all(ParkedRuns parks, const RunHeader *run, const char *raw) except -1:
+cdef int execute_all(ParkedRuns parks, const RunHeader *run, const char *raw,
+                     bint frees=False) except -1:
     cdef uint64_t changes = parks.store.changes
     if is_one_phase(run) and parks.long_reads.begin(run, raw):
         return 0
-    parks.answers.execute_all(run, raw)
+    parks.answers.execute_all(run, raw, frees)
     if is_one_phase(run) and parks.store.changes != changes:
         note_write(parks)
     return 0
@@ -331,7 +333,8 @@ cdef bint execute_atomically(ParkedRuns parks, ParkedRun parked) except -1:
     parked.ticket = None
     use_time_of(parks, run_of(parked), ticket)
     parks.answers.running = ticket
-    execute_all(parks, run_of(parked), bytes_of(parked))
+    execute_all(parks, run_of(parked), bytes_of(parked),
+                parked.bulk is not None and is_joined(&parked.bulk.message))
     parks.answers.running = None
     if ticket is not None:
         parks.locks.let_go(ticket)
@@ -800,7 +803,7 @@ cdef class ParkedRuns:
         cdef BulkMessage bulk
         while True:
             bulk = BulkMessage.__new__(BulkMessage)
-            if not peer.bulk_link.receive(&bulk.message):
+            if not peer.joiner.receive(peer.bulk_link, &bulk.message):
                 bulk.message.data = NULL
                 return 0
             peer.bulk_received += 1
@@ -876,6 +879,7 @@ cdef class ParkedRuns:
                     drop(self, parked)
         peer.runs.clear()
         peer.arrived.clear()
+        peer.joiner.block = None
         self.serving.forget_link(link)
         return self.run_granted()
 
