@@ -15,13 +15,11 @@ from __future__ import annotations
 
 import mmap
 import time
-from collections.abc import Callable, Iterable
-from functools import lru_cache
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS
 from actors.system.activity import Activity, activity_of
-from actors.system.process_stats import resident_bytes, shared_excess_bytes
 
 BEAT_MS: Final = 250
 OVERDUE_MS: Final = BEAT_MS * 3 // 2
@@ -66,7 +64,7 @@ class Vitals:
     ) -> None:
         self.clock = clock
         self._sample = sample
-        self._shared_bytes = lru_cache(PROCESSES)(shared_excess_bytes)
+        self._running: tuple[bytes, dict[int, int]] = b"", {}
         # There are no locks, because a process could be stopped while it holds one. Each field is
         # one aligned word. If a race leaves an outdated value, the next check corrects it.
         self._ran_at = shared_words(1)  # when any process last called `beat` or `observe`
@@ -98,10 +96,12 @@ class Vitals:
         """Return the PIDs of the first `shards` shards, with 0 for one that is down."""
         return self._pid[FIRST_SHARD : FIRST_SHARD + shards].tolist()
 
-    def server_bytes(self) -> int:
-        """Estimate the memory of all processes. What each shares is slow to read, and cached."""
-        pids = filter(None, self._pid.tolist())
-        return sum(max(resident_bytes(pid) - self._shared_bytes(pid), 0) for pid in pids)
+    def running(self) -> Mapping[int, int]:
+        """Return the PID of each running process, by its number."""
+        if (raw := self._pid.tobytes()) != self._running[0]:
+            pids = enumerate(memoryview(raw).cast("q"))
+            self._running = raw, {process: pid for process, pid in pids if pid}
+        return self._running[1]
 
     def is_running(self, process: int) -> bool:
         return self._pid[process] != 0

@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 ROOT: Final = Path("/sys/fs/cgroup")
 MEMBERSHIP: Final = Path("/proc/self/cgroup")
@@ -22,6 +22,7 @@ RECLAIMABLE: Final = ("active_file", "inactive_file", "slab_reclaimable")
 UNLIMITED_BYTES: Final = 1 << 60
 """cgroup v1 reports "unlimited" as a number near 2^63."""
 RESERVE_BYTES_MIN: Final = 8 << 20
+RESERVE_BYTES_MAX: Final = 256 << 20
 RESERVE_SHARE: Final = 0.02
 """This share of the container's or machine's memory is left to the clients."""
 
@@ -52,29 +53,52 @@ def processors(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     return max(1, min(available, math.ceil(quota) if quota != math.inf else available))
 
 
+class Reading(NamedTuple):
+    """The page cache counts as free, because the kernel can reclaim it."""
+
+    limit: int  # the least of the machine's memory, the cgroups' limits and `memory-limit`
+    free: int  # how much more can be used before any of them is reached
+    own_free: int  # the same without the machine, which neighbours can fill
+
+
+def read_memory(
+    root: Path = ROOT, membership: Path = MEMBERSHIP, meminfo: Path = MEMINFO
+) -> Reading:
+    limits = list(_memory_limits(root, membership))
+    if STATED.size:
+        limits.append((STATED.size, STATED.usage()))
+    own_free = min((limit - used for limit, used in limits), default=UNLIMITED_BYTES)
+    available = _figures(meminfo).get("MemAvailable:")
+    return Reading(
+        min([_installed_bytes(), *(limit for limit, _ in limits)]),
+        own_free if available is None else min(own_free, available << 10),
+        own_free,
+    )
+
+
 def memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
-    """Return the least of the machine's memory, the cgroups' limits and `memory-limit`."""
-    installed = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    """Return `Reading.limit`, without measuring the server."""
+    installed = _installed_bytes()
     limits = (limit for limit, _ in _memory_limits(root, membership))
     return min(installed, STATED.size or installed, *limits)
+
+
+def _installed_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def free_memory_bytes(
     root: Path = ROOT, membership: Path = MEMBERSHIP, meminfo: Path = MEMINFO
 ) -> int:
-    """Return how much more memory can be used before the machine or any cgroup runs out.
+    return read_memory(root, membership, meminfo).free
 
-    The page cache counts as free, because the kernel can reclaim it.
-    """
-    available = _figures(meminfo).get("MemAvailable:")
-    free = UNLIMITED_BYTES if available is None else available << 10
-    if STATED.size:
-        free = min(free, STATED.size - STATED.usage())
-    return min([free, *(limit - used for limit, used in _memory_limits(root, membership))])
+
+def reserve_of(limit: int) -> int:
+    return min(max(int(limit * RESERVE_SHARE), RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
 
 
 def reserved_memory() -> int:
-    return max(int(memory_bytes() * RESERVE_SHARE), RESERVE_BYTES_MIN)
+    return reserve_of(memory_bytes())
 
 
 def spare_memory() -> int:

@@ -42,10 +42,14 @@ def replication_bytes(settings: Mapping[str, Any]) -> int:
     return PROCESS_BYTES + backlog if has_peers or backlog > DEFAULT_BACKLOG_BYTES else 0
 
 
+def process_bytes(children: int) -> int:
+    """Return the memory of the router and `children` other processes, without data."""
+    return BASE_BYTES + max(children - 2, 0) * PROCESS_BYTES
+
+
 def overhead_bytes(workers: int, shards: int, replication: int = 0) -> int:
     """Return the memory that a server needs apart from its data, with the dashboard and a save."""
-    processes = BASE_BYTES + max(workers + shards - 2, 0) * PROCESS_BYTES + DASHBOARD_BYTES
-    return processes + shards * SAVE_BYTES + replication
+    return process_bytes(workers + shards) + DASHBOARD_BYTES + shards * SAVE_BYTES + replication
 
 
 def room_to_grow(unused: int, spare: int, needed: int, earlier: int = 0) -> int:

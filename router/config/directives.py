@@ -136,6 +136,7 @@ OWN: Final = (
     Directive("auto-unite", Bool(), "yes"),
     Directive("transit-memory-budget", Integer(0, LONG_MAX, memory=True), "0"),
     Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0", IMMUTABLE),
+    Directive("memory-protection", Bool(), "yes"),
     Directive("key-group", GroupRules(), "", IMMUTABLE),
     Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),

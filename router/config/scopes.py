@@ -66,6 +66,7 @@ _LOCAL: Final = """
     dir dbfilename appendonly aof-disable-auto-gc rdb-key-save-delay key-load-delay
     loading-process-events-interval-bytes rdb-version-check shared-config-quorum
 
+    memory-protection
     io-workers shards native-lane search-workers loglevel crash-log-enabled crash-memcheck-enabled
     use-exit-on-panic watchdog-period ignore-warnings proc-title-template shutdown-timeout
     shutdown-on-sigint shutdown-on-sigterm oom-score-adj oom-score-adj-values jemalloc-bg-thread

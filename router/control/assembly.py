@@ -73,6 +73,7 @@ from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
 from router.control.shape.placement import Placement
 from router.control.shape.reshaper import Reshaper
+from router.control.stats.memory_monitor import MemoryMonitor
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.fanout import Fanout
@@ -172,6 +173,7 @@ class Assembly(Components):
         self.core = config, supervisor, self.scheduler  # needed by every maintenance operation
         self.refusals, self.feed = Refusals(supervisor), MonitorFeed(supervisor)
         self.stats = ServerStats(config, program.table, self.fanout)
+        self.memory = MemoryMonitor(config, plan, self.stats.resident)
         self.dashboard = Dashboard(config)
         self.dashboard.open()
         self.settings = RouterSettings(config, supervisor, self.dashboard)

@@ -197,6 +197,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
     server.refusals.on_recovery = fence.confirm_role
     return (
         server.stats.sample(),
+        server.memory.run(),
         watchdog.run(),
         SavePoints(*server.core, server.refusals, server.saver).run(),
         replication.run(),

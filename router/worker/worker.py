@@ -26,7 +26,6 @@ from actors.ipc.messages import is_a
 from actors.ipc.unread import UnreadInput
 from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
-from actors.system.container import STATED
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
 from actors.system.process_stats import own_process_stats
@@ -209,7 +208,6 @@ class Worker(Host):
         refusals = self.settings.pop("refusals", NO_REFUSALS)
         if self.guard is not None:
             self.guard.order(refusals)
-        STATED.usage = self.boot.health.vitals.server_bytes
         self.boot.health.keep_beating(self.boot.index, self.loop, self._refresh_guard)
         self.monitors.set_on(bool(self.settings.pop("monitored", False)))
         self.dispatcher.change_users(self.settings.pop("users"))

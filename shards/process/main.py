@@ -17,7 +17,6 @@ from actors.ipc.boot import Boot, Topology
 from actors.ipc.control import ControlLink
 from actors.ipc.messages import is_a
 from actors.ipc.vitals import FIRST_SHARD
-from actors.system.container import STATED
 from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
 from lua.memory_watch import MemoryWatch
@@ -289,7 +288,6 @@ class ShardProcess:
 
     async def _start(self) -> None:
         self.config.apply(self.boot.config)
-        STATED.usage = self.boot.health.vitals.server_bytes
         self.boot.health.keep_beating(
             FIRST_SHARD + self.boot.index, self.loop, self.guard.refresh, self._needs_disk
         )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections import deque
 from collections.abc import Callable
@@ -11,14 +10,11 @@ from functools import partial
 from typing import Any, Final
 
 from actors.ipc.boot import REPLICATOR
-from actors.system.container import STATED
-from actors.system.footprint import DASHBOARD_BYTES
-from actors.system.process_stats import resident_bytes
+from actors.ipc.resident import ResidentMemory
 from protocol.commands import CommandTable
 from protocol.histogram import Histograms
 from router.config import Config
 from router.control.stats.ledger import Ledgers
-from router.control.stats.resident import ResidentMemory
 from router.control.stats.samples import Freshness, Samples
 from router.control.stats.stats import Histogram, merged_histograms
 from router.control.supervisor.child import Child
@@ -65,8 +61,7 @@ class ServerStats:
         self.worker_ledgers, self.shard_ledgers = Ledgers(), Ledgers()
         self.replicator_ledgers = Ledgers()
         self.samples = Samples(fanout.ask, self.supervisor.plan.status_board.counts)
-        self.resident = ResidentMemory()
-        STATED.usage = lambda: self._resident_bytes(config)
+        self.resident = ResidentMemory(self.supervisor.plan.health.vitals)
         self.functions = 0, 0  # the last known numbers of libraries and functions
         self.denials = Denials()  # ACL denials of aliased commands
         self.commands: dict[str, list[int]] = {}  # same format as in stats.ProcessStats
@@ -74,12 +69,6 @@ class ServerStats:
         self.monitor = Monitor(self.supervisor.plan.page.next_slow_id)
         self.monitor.apply({name: config[name] for name in DIRECTIVES})
         self.histograms = Histograms(len(table))
-
-    def _resident_bytes(self, config: Config) -> int:
-        """Return the whole server's memory, with an allowance for the dashboard."""
-        pids = os.getpid(), *(child.pid for child in self.supervisor.everyone)
-        processes = ({"pid": pid, "rss": resident_bytes(pid)} for pid in pids)
-        return self.resident.total(processes) + DASHBOARD_BYTES * bool(config["dashboard-port"])
 
     async def replicator_stats(self, needed: Freshness) -> list[Any]:
         """Return the replication process's stats as [WorkerStats], or [] if it never ran.

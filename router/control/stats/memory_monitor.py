@@ -1,0 +1,85 @@
+"""Keeps the reading of free memory (actors/ipc/pressure) current, and logs each level once."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from functools import partial
+from typing import Final
+
+from actors.ipc.pressure import PRESSURE, Holder, Level
+from actors.ipc.resident import ResidentMemory
+from actors.ipc.vitals import ROUTER, shared_words
+from actors.system.container import STATED
+from actors.system.footprint import DASHBOARD_BYTES
+from router.config import Config
+from router.control.supervisor.plan import Plan
+
+TICK_SECONDS: Final = 0.1
+CALM_SECONDS: Final = 10.0
+"""A shortage is over, and the next one is logged again, after this long with ample memory."""
+REMEDIES: Final = {
+    Level.GIVE_BACK: "returning free pages and suspending optional work",
+    Level.HOLD_BACK: "holding back clients and copies that have not read their output",
+    Level.REFUSE: "refusing commands that need memory, and dropping stalled clients and copies",
+    Level.DROP: "dropping the largest clients, copies, scripts and index builds",
+}
+
+logger = logging.getLogger("shardis")
+
+
+class MemoryMonitor:
+    """Create it before the first fork."""
+
+    def __init__(self, config: Config, plan: Plan, resident: ResidentMemory) -> None:
+        self._config, self._resident = config, resident
+        self._key_bytes = partial(plan.page.total, "limited_memory")
+        self._unlisted = shared_words(1)  # the memory of the dashboard, which has no vitals
+        self._logged = Level.AMPLE
+        self._short_at = 0.0
+        self._has_logged_keys = False
+        plan.health.vitals.started(ROUTER, os.getpid())
+        STATED.usage = lambda: resident.server_bytes() + self._unlisted[0]
+        PRESSURE.start(plan.health.vitals, self._key_bytes)
+        self.apply()
+
+    def apply(self) -> None:
+        """Pass the current configuration on to all processes."""
+        config = self._config
+        self._unlisted[0] = DASHBOARD_BYTES * bool(config["dashboard-port"])
+        PRESSURE.configure(config["maxmemory"], is_enforced=config["memory-protection"])
+
+    async def run(self) -> None:
+        while True:
+            self.apply()
+            self._resident.refresh()
+            PRESSURE.poll()
+            self._log(PRESSURE.take_peak(), time.monotonic())
+            await asyncio.sleep(TICK_SECONDS)
+
+    def _log(self, peak: Level, now: float) -> None:
+        if PRESSURE.keys_exceed_limit and not self._has_logged_keys:
+            self._has_logged_keys = True
+            logger.warning(
+                "The keys alone take more than memory-limit, so it is not enforced. Raise it, or "
+                "lower maxmemory."
+            )
+        if peak:
+            self._short_at = now
+        elif self._logged and now - self._short_at >= CALM_SECONDS:
+            self._logged, self._has_logged_keys = Level.AMPLE, False
+            logger.info("Memory is no longer short: %s", self._describe())
+        for level in map(Level, range(self._logged + 1, peak + 1)):
+            self._logged = level
+            severity = logging.INFO if level == Level.GIVE_BACK else logging.WARNING
+            message = "Memory is short (level %d of 4), %s: %s"
+            logger.log(severity, message, level, REMEDIES[level], self._describe())
+
+    def _describe(self) -> str:
+        sizes = {"keys": self._key_bytes()}
+        sizes |= {one.name.lower().replace("_", " "): PRESSURE.held_bytes(one) for one in Holder}
+        held = ", ".join(f"{name} {size >> 20} MB" for name, size in sizes.items() if size >> 20)
+        free = f"{max(PRESSURE.free_bytes, 0) >> 20} of {PRESSURE.limit_bytes >> 20} MB are free"
+        return f"{free} ({held})" if held else free
