@@ -224,6 +224,7 @@ class Worker(Host):
         self.monitors.tell_router(self.control)
         self._run_reactor()
         keep_freed_buffers()
+        self.connections.memory.trims = True
         self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
         assert self.dispatcher.subscriptions is not None
         self.dispatcher.subscriptions.gathers = True
@@ -579,7 +580,7 @@ class Worker(Host):
         now = time.monotonic()
         self.dispatcher.refuse_busy_reads()
         self.connections.sweep()
-        busy |= self.connections.output_guard.is_watching
+        busy |= self.connections.memory.is_watching
         trim_links()
         if self.connections.balancer is not None:
             self.connections.balancer.poll()

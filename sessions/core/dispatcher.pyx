@@ -26,7 +26,7 @@ from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty
 from sessions.core.parser cimport consume
 from sessions.core.session cimport (
     ATTENTION_ACL, ATTENTION_AUTH, ATTENTION_FEED, ATTENTION_HELD, ATTENTION_MULTI, ATTENTION_PAUSE,
-    ATTENTION_PAUSE_ALL, ATTENTION_PAUSE_WRITE, ATTENTION_REFUSE, CLASS_REPLICA, STATE_BLOCKED,
+    ATTENTION_PAUSE_ALL, ATTENTION_PAUSE_WRITE, ATTENTION_REFUSE, STATE_BLOCKED,
     STATE_CLOSED, STATE_BARRIER, STATE_PAUSED, DispatcherBase, Session,
 )
 
@@ -359,6 +359,7 @@ cdef class Dispatcher(DispatcherBase):
                 where = ring_at(&session.ring, tail - 1).shard
                 if shard < 0 or where < 0 or where == shard:
                     marks.append((session, tail))
+                    session.finish_in_flight()
                     break
                 tail -= 1
         return marks
@@ -389,6 +390,7 @@ cdef class Dispatcher(DispatcherBase):
             for i in range(ring_count(&session.ring)):
                 pending = ring_at(&session.ring, session.ring.head + i)
                 if pending.shard == shard and not pending.done:
+                    session.finish_in_flight()
                     return True
         return False
 
@@ -518,16 +520,6 @@ cdef class Dispatcher(DispatcherBase):
             session.evict()         # it takes what it had off the total
             size = clients[len(clients) - 1][0] if clients else 0
             atomic_store(self.figures + <int>PROCESS_LARGEST_CLIENT, size)
-
-    def slow_readers(self, size_t bytes_min):
-        """Return {session: unsent bytes} for the evictable clients with that many. O(clients)"""
-        cdef Session session
-        return {
-            session: session.unsent() for session in self.sessions
-            if session is not None and session.unsent() >= bytes_min and session.id
-            and not (session.no_evict or session.state & STATE_CLOSED)
-            and session.output_class != CLASS_REPLICA
-        }
 
     def client_figures(self):
         """Figures about all clients of this process. O(clients)."""

@@ -9,20 +9,24 @@ from posix.uio cimport iovec
 
 from protocol.envelope cimport RUN_REPLY_OFF
 from protocol.native cimport likely, unlikely
+from sessions.buffers.input cimport input_size
 from sessions.buffers.output cimport (
-    Output, output_append, output_consume, output_empty, output_peek,
+    Output, output_append, output_bytes, output_consume, output_empty, output_has_arrived,
+    output_peek,
 )
-from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty, ring_last, ring_open
+from sessions.buffers.ring cimport Pending, ring_at, ring_has, ring_is_empty, ring_last, ring_open
 from sessions.core.client_list cimport OUTPUT_FREE_BYTES, ClientListEntry
-from sessions.core.rules cimport CLASS_REPLICA, ClientRules
+from sessions.core.rules cimport CLASS_NORMAL, CLASS_REPLICA, ClientRules, is_short, note_traffic
 from sessions.core.state cimport (
-    ATTENTION_AUTH, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSING, STATE_THROTTLED, STATE_WAITS,
+    ATTENTION_AUTH, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED, STATE_CLOSING, STATE_THROTTLED,
+    STATE_UNREAD, STATE_WAITS,
 )
 
 cdef enum:
     # Beyond it, so much is for a client that has never said AUTH: as Redis since April 2025.
     OUTPUT_UNAUTHENTICATED_BYTES_MAX = 1024
     OUTPUT_UNCHECKED_BYTES_MAX = 65536  # of replies made here between two looks at the limits
+    UNREAD_BYTES_MAX = 256 << 10        # while memory is short, a client with more is held back
 
 
 @cython.no_gc_clear
@@ -83,6 +87,8 @@ cdef class ClientOutput(ClientListEntry):
             size = bytes_max = bytes_max - size
         if parts:
             self.active_ms = self.rules.now_ms
+        if unlikely(self.state & STATE_UNREAD):
+            self.heed_unread()
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     cdef bint finished(self) noexcept:
@@ -147,4 +153,45 @@ cdef class ClientOutput(ClientListEntry):
             self.unchecked = 0
             if not self.close_over_limit() and self.rules.client_limit and self.id:
                 self.weigh()
+            note_traffic(self.rules, 0)
+            if is_short(self.rules):
+                self.heed_unread()
         return 0
+
+    # -- holding back
+
+    cdef bint is_behind(self) noexcept:
+        """Whether to run no more of its commands until it has read. O(ring)
+
+        Its requests are read meanwhile, because many clients write a whole pipeline before they
+        read. So once those take more memory than its replies, holding it back saves nothing.
+        """
+        if (not is_short(self.rules) or self.id == 0 or self.state & STATE_CLOSED
+                or self.output_class != CLASS_NORMAL or self.monitoring is not None):
+            return False        # pushes do not stop when their receiver's commands do
+        if not output_has_arrived(&self.output):
+            return True
+        cdef size_t unread = output_bytes(&self.output)
+        cdef uint32_t sequence = self.ring.head
+        # What is behind a run that a shard holds cannot be read before that has continued.
+        cdef uint32_t end = self.ring.tail if self.holding_shard < 0 else self.holding_sequence + 1
+        while ring_has(&self.ring, sequence) and sequence != end:
+            unread += output_bytes(&ring_at(&self.ring, sequence).output)
+            sequence += 1
+        return unread > max(<size_t>UNREAD_BYTES_MAX, input_size(&self.input))
+
+    cdef int heed_unread(self) except -1:
+        """Hold the client back if it is behind. If not, or no longer, let it continue soon."""
+        cdef bint is_behind = self.is_behind()
+        if is_behind:
+            self.state |= STATE_UNREAD
+        if self.state & STATE_UNREAD and not self.is_continuing and (not is_behind or (
+                self.holding_shard >= 0 and ring_has(&self.ring, self.awaited_sequence))):
+            self.is_continuing = True
+            self.rules.host.loop.call_soon(self.continue_unread)    # others have their turn first
+        return 0
+
+    cdef int finish_in_flight(self) except -1:
+        """Have the commands in flight executed even if it does not read: others wait for that."""
+        self.awaited_sequence = self.ring.tail - 1
+        return self.heed_unread() if self.holding_shard >= 0 else 0

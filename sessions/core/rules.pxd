@@ -3,8 +3,11 @@
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
 from actors.ipc.page cimport SharedPage
+from actors.ipc.pressure_level cimport holds_back
+from protocol.native cimport unlikely
 from protocol.resp cimport Limits, Scan, scan
 from protocol.table cimport NativeTable
+from sessions.buffers.output cimport output_allocated
 from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
 
@@ -56,6 +59,12 @@ cdef class ClientRules:
     cdef readonly uint64_t evicted_clients
     cdef bint evicts                        # a call of evict_clients is scheduled
     cdef int64_t http_seen_ms               # when an HTTP request was last logged
+    # memory pressure
+    cdef object pressure                    # PRESSURE.state
+    cdef const int64_t *level               # in it
+    cdef uint64_t traffic                   # bytes that may have been buffered, besides outputs
+    cdef uint64_t growth_due                # the sum of both at which to call `on_growth`
+    cdef public object on_growth            # or None; it must not touch any session
     # pauses and refusals
     cdef list paused                        # sessions with STATE_PAUSED, oldest first
     cdef bytes held                         # one byte per slot, non-zero during cutover; or None
@@ -71,3 +80,17 @@ cdef class ClientRules:
     cdef int note_client_bytes(self, int64_t more) noexcept
     cdef int note_slow(self, session, int32_t id, list args, int64_t microseconds) except -1
     cdef int warn_of_http(self, str address) except -1
+    cdef int report_growth(self) except -1
+
+
+cdef inline bint is_short(ClientRules rules) noexcept:
+    """Whether memory is so short that clients are held back."""
+    return holds_back(rules.level)
+
+
+cdef inline int note_traffic(ClientRules rules, size_t n) except -1:
+    """Count bytes that have arrived, and have the free memory measured if buffers grow fast."""
+    rules.traffic += n
+    if unlikely(rules.traffic + output_allocated >= rules.growth_due):
+        rules.report_growth()
+    return 0

@@ -2,21 +2,26 @@
 
 import logging
 
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Level
 from protocol.commands import F
 from sessions.acl.accounts import Accounts
 
 from libc.stdint cimport int32_t, int64_t, uint64_t
 
 from actors.ipc.page cimport PROCESS_CLIENT_BYTES, SharedPage, atomic_store, page_memory_full
+from actors.ipc.pressure_level cimport LEVEL_HOLD_BACK, level_in
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.resp cimport scan_free, scan_init
 from protocol.table cimport NativeTable
+from sessions.buffers.output cimport output_allocated
 from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
 
 cdef enum:
     HTTP_WARNING_MS = 60000
     INTERNAL_BULK_BYTES_MAX = 0x7FFFFFFF    # an envelope's lengths are 32 bits
+
+assert Level.HOLD_BACK == LEVEL_HOLD_BACK
 
 logger = logging.getLogger("shardis")
 
@@ -36,6 +41,8 @@ cdef class ClientRules:
         self.counts = CommandCounts(table)
         self.feed = Feed(table)
         self.accounts = Accounts(table)
+        self.pressure = PRESSURE.state
+        self.level = level_in(self.pressure)
         self.dirty = []
         self.paused = []
         self.refused_writes = b""
@@ -72,6 +79,12 @@ cdef class ClientRules:
     cdef int note_client_bytes(self, int64_t more) noexcept:
         self.client_bytes += more
         atomic_store(self.figures + <int>PROCESS_CLIENT_BYTES, self.client_bytes)
+        return 0
+
+    cdef int report_growth(self) except -1:
+        self.growth_due = self.traffic + output_allocated + <uint64_t>STEP_BYTES
+        if self.on_growth is not None:
+            self.on_growth()
         return 0
 
     cdef int note_slow(self, session, int32_t id, list args, int64_t microseconds) except -1:

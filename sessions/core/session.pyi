@@ -218,6 +218,9 @@ class Session:
     def waits(self) -> bool: ...  # a large reply is still arriving or being sent
     @property
     def unanswered(self) -> int: ...
+    @property
+    def is_held_back(self) -> bool: ...  # it must read before more of its commands run
+    def continue_unread(self) -> None: ...
     transport: str  # "tcp", "tls" or "unix"; "" for internal sessions
     @property
     def ended(self) -> bool: ...  # the session is finished, so close its connection

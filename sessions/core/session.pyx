@@ -32,13 +32,13 @@ from sessions.core.late_subscriptions cimport (
 )
 from sessions.core.pushes cimport ClientPushes
 from sessions.core.replies cimport SESSION_BYTES_IN_FLIGHT_MAX
-from sessions.core.rules cimport ClientRules
+from sessions.core.rules cimport ClientRules, is_short
 from sessions.core.state cimport (
     ATTENTION_ASKED, ATTENTION_ASKING, ATTENTION_AUTH, ATTENTION_CACHING, ATTENTION_CLIENT,
     ATTENTION_FEED, ATTENTION_MULTI, ATTENTION_PAUSE_WRITE, ATTENTION_SKIP, ATTENTION_SKIP_NEXT,
-    ATTENTION_SUBSCRIBED, HOLD, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED, STATE_CLOSING,
-    STATE_PAUSED, STATE_THROTTLED, STATE_WAITS, TAKEN, TRACKING_CACHING, WAITING_INPUT_BYTES_MAX,
-    Subscribed,
+    ATTENTION_SUBSCRIBED, HOLD, SHORT_INPUT_BYTES_MAX, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED,
+    STATE_CLOSING, STATE_PAUSED, STATE_THROTTLED, STATE_UNREAD, STATE_WAITS, TAKEN,
+    TRACKING_CACHING, WAITING_INPUT_BYTES_MAX, Subscribed,
 )
 
 cdef enum:
@@ -98,6 +98,9 @@ cdef class DispatcherBase(ClientRules):
 
     cdef int remove(self, Session session) except -1:
         raise NotImplementedError
+
+    cdef int release_hold(self, Session session, int32_t shard) except -1:
+        return 0
 
 
 cdef inline size_t argument_end(Session session) noexcept:
@@ -168,6 +171,8 @@ cdef class Session(ClientPushes):
                 self._drain_input()
             elif unlikely(self.reader is not None):
                 self.reader.wake()
+            elif unlikely(self.state & STATE_UNREAD):
+                self.heed_unread()
         self.active_ms = self.dispatcher.now_ms
         if unlikely(exceeds_query_limit(self, input_size(&self.input))):
             close_over_query_limit(self)
@@ -261,8 +266,9 @@ cdef class Session(ClientPushes):
     cdef bint reads_on(self) noexcept:
         """Whether to keep reading: not after EOF, nor too far ahead of a waiting session."""
         return not self.input_ended and not (
-            self.state & STATE_WAITS
-            and input_size(&self.input) > WAITING_INPUT_BYTES_MAX
+            self.state & STATE_WAITS and not self.state & STATE_UNREAD
+            and input_size(&self.input) > <size_t>(
+                SHORT_INPUT_BYTES_MAX if is_short(self.rules) else WAITING_INPUT_BYTES_MAX)
         )
 
     cdef size_t first_subscribe(self, const char *data, size_t n) noexcept:
@@ -540,6 +546,35 @@ cdef class Session(ClientPushes):
             self.arrived_ns = 0
         return 0
 
+    # -- holding back
+
+    cdef int note_held(self, int32_t shard, uint32_t sequence) except -1:
+        if self.holding_shard != shard:
+            self._end_hold()
+        self.holding_shard, self.holding_sequence = shard, sequence
+        if self.state & STATE_CLOSED:
+            return self._end_hold()
+        self.state |= STATE_UNREAD
+        self.mark_dirty()       # its driver calls `heed_unread`
+        return 0
+
+    cdef int _end_hold(self) except -1:
+        cdef int32_t shard = self.holding_shard
+        self.holding_shard = -1
+        return self.dispatcher.release_hold(self, shard) if shard >= 0 else 0
+
+    def continue_unread(self):
+        """Scheduled by `heed_unread`."""
+        self.is_continuing = False
+        if self.state & STATE_CLOSED:
+            return
+        self._end_hold()
+        if not self.is_behind():
+            self.state &= ~STATE_UNREAD
+            self.resume()
+        self.mark_dirty()
+        self.dispatcher.host.schedule_flush()
+
     # -- RESET and closing
 
     def reset(self):
@@ -579,6 +614,7 @@ cdef class Session(ClientPushes):
         output_free(&self.output)
         ring_clear_outputs(&self.ring)
         self.after_barrier = None
+        self._end_hold()
         if self.tracker is not None:
             self.dispatcher.trackers.leave(self, True)
         if self.id and self.dispatcher.trackers is not None:

@@ -12,6 +12,7 @@ from sessions.core.rules cimport ClientRules
 
 cdef enum:
     WAITING_INPUT_BYTES_MAX = 1 << 20   # read ahead of a session that has to wait
+    SHORT_INPUT_BYTES_MAX = 16 << 10    # the same while memory is short
 
 cdef enum:                      # values of ClientState.publisher that are not shards
     NO_PUBLISHER = -1
@@ -30,7 +31,8 @@ cdef enum SessionState:         # bits; any of them stops the parser
     STATE_SHARD_FULL = 16       # backpressure from a shard
     STATE_PAUSED = 32           # the next command waits for the end of a pause
     STATE_BLOCKED = 64          # the last command may block in a shard, or does
-    STATE_WAITS = 1 | 2 | 16 | 32 | 64          # the temporary states
+    STATE_UNREAD = 128          # memory is short, and the client has to read its replies first
+    STATE_WAITS = 1 | 2 | 16 | 32 | 64 | 128    # the temporary states
 
 cdef enum Attention:            # bits; any of them sends each command through `admit`
     ATTENTION_AUTH = 1          # only NO_AUTH commands are allowed
@@ -150,6 +152,11 @@ cdef class ClientState:
     cdef int64_t over_soft_ms               # since when the soft limit is exceeded; 0: it is not
     cdef size_t unchecked                   # bytes of local replies since `_check_output`
     cdef int64_t weighed                    # its share of rules.client_bytes
+    cdef uint64_t sent_bytes                # in all, to its socket
+    cdef int32_t holding_shard              # see protocol/held_clients; -1: none holds it
+    cdef uint32_t holding_sequence          # of the run that it was executing then
+    cdef uint32_t awaited_sequence          # no shard may hold it until this run is answered
+    cdef bint is_continuing                 # the end of STATE_UNREAD is scheduled
     # the driver
     cdef public object driver               # closes the connection; may be None
     cdef int fd

@@ -62,6 +62,8 @@ cdef class ClientState:
         self.publisher = NO_PUBLISHER
         self.last_command = -1
         self.ring.head = self.ring.tail = COUNTER_START
+        self.holding_shard = -1
+        self.awaited_sequence = self.ring.head - 1
 
     def __dealloc__(self):
         input_free(&self.input)
@@ -228,6 +230,11 @@ cdef class ClientState:
     def waits(self):
         """Whether a large reply has still to arrive, or to be sent."""
         return self.output.first != NULL
+
+    @property
+    def is_held_back(self):
+        """Whether it must read its replies before more of its commands run."""
+        return bool(self.state & STATE_UNREAD)
 
     @property
     def unanswered(self):

@@ -20,8 +20,8 @@ from sessions.core.dispatcher import Dispatcher
 from sessions.net import tls_context
 from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer, Take
+from sessions.net.client_memory import ClientMemory
 from sessions.net.hangups import end_unread_hangups
-from sessions.net.output_guard import UNSENT_BYTES_MIN, OutputGuard
 from sessions.net.reactor import Reactor
 from sessions.net.tls_acceptor import TlsAcceptor
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -60,7 +60,7 @@ class Connections:
         self._retry_tls_at = math.inf
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
-        self.output_guard = OutputGuard()
+        self.memory = ClientMemory(dispatcher, loop, schedule_flush)
         self.swept_at = time.monotonic()
 
     # Listening
@@ -142,7 +142,7 @@ class Connections:
         self.dispatcher.trim_idle()
         self.admission.evict_from_reserve(self.dispatcher.sessions)
         end_unread_hangups(self.dispatcher.sessions)
-        self.output_guard.check(self.dispatcher.slow_readers(UNSENT_BYTES_MIN), now)
+        self.memory.check(now)
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()
 

@@ -37,7 +37,7 @@ from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.exposure cimport armed_events, exposure
 from sessions.core.session cimport (
     ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED,
-    STATE_CLOSING, Session,
+    STATE_CLOSING, STATE_UNREAD, Session, note_traffic,
 )
 from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 from sessions.net.tls_stream cimport TLS_ENDED, TLS_OPEN, TlsStream
@@ -515,6 +515,7 @@ cdef class Reactor(Poller):
         self.input_bytes += n
         if session.state & STATE_CLOSING:
             return 0            # read and forgotten, so that our last reply is not lost to a reset
+        note_traffic(self.dispatcher, n)
         overlap_of(self, session.fd)[0] = is_waiting(session)
         if unlikely(direct):
             session.input.buffer.used += n
@@ -598,6 +599,7 @@ cdef class Reactor(Poller):
             self.writes += 1
             self.output_bytes += n
             session.active_ms = self.dispatcher.now_ms
+            session.sent_bytes += n
             output_consume(output, n)
             left -= n
             if unlikely(self.held is not None):
@@ -615,6 +617,8 @@ cdef class Reactor(Poller):
             or output.tail.used or output.first != NULL
         ):
             output_limit_tail(output)
+            if unlikely(session.state & STATE_UNREAD):
+                session.heed_unread()
             self._arm(session)
         return 0
 

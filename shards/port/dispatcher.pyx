@@ -24,11 +24,12 @@ from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.output cimport (
-    OUTPUT_KEEP_BYTES, Block, Output, block_new, output_append_block, output_borrow,
+    CHUNK_BYTES, OUTPUT_KEEP_BYTES, Block, Output, block_new, output_append_block, output_borrow,
     output_limit_tail,
 )
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.push.tracking cimport Trackers
+from sessions.core.rules cimport is_short, note_traffic
 from sessions.core.session cimport (
     ATTENTION_ASKING, HOLD, STATE_BLOCKED, STATE_CLOSING, STATE_SHARD_FULL, TAKEN, WAIT, Session,
 )
@@ -108,6 +109,11 @@ cdef bint has_too_much_output(Session session) noexcept:
     """Whether a client exceeds client-output-buffer-limit, or maxmemory-clients all by itself."""
     return session.id != 0 and (session.exceeds_output_limit() or (
         0 < session.rules.client_limit < session.unsent() and not session.no_evict))
+
+
+cdef int heed_memory(Session session, size_t replied) except -1:
+    note_traffic(session.rules, replied)
+    return session.heed_unread() if is_short(session.rules) else 0
 
 
 cdef void release_blob_block(void *block) noexcept nogil:
@@ -683,6 +689,8 @@ cdef class LocalDispatcher(Dispatcher):
         self._send_served()
         if not session.is_dirty:
             session.mark_dirty()
+        if unlikely(output.first != NULL):
+            heed_memory(session, CHUNK_BYTES)
         if has_too_much_output(session):
             session.state |= STATE_CLOSING
         return 0
@@ -776,6 +784,7 @@ cdef class LocalDispatcher(Dispatcher):
             if unlikely(has_notes(serving)):
                 serving.serve(self.running)
             if unlikely(replied > OUTPUT_CHECK_BYTES):
+                heed_memory(session, replied)
                 replied = 0
                 if has_too_much_output(session):
                     session.state |= STATE_CLOSING

@@ -22,9 +22,10 @@ from actors.ipc.move_targets cimport clear_row
 from actors.ipc.rounds cimport Rounds
 from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
-    CANCEL_ENDED, MESSAGE_TURN, RUN_LOCKS, RUN_WAIT, TURN_END, TURN_PAUSE, CommandHeader,
-    TurnHeader,
+    CANCEL_ENDED, MESSAGE_CANCEL, MESSAGE_TURN, RUN_LOCKS, RUN_WAIT, TURN_END, TURN_PAUSE,
+    CancelHeader, CommandHeader, TurnHeader,
 )
+from protocol.held_clients cimport CANCEL_HOLD
 from protocol.native cimport unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
@@ -52,6 +53,7 @@ from router.worker.dispatch.routing cimport (
 from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, close_run, duplicate
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
 from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.rules cimport is_short
 from sessions.core.session cimport ATTENTION_SCRIPT, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session
 from sessions.net.hangups cimport watch_session
 from sessions.push.subscriptions cimport Subscriptions
@@ -74,7 +76,7 @@ cdef inline bint is_paced(WorkerState worker, Session session) noexcept:
 cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
     """Stop a client whose window is full, until all its requests are answered."""
     if worker.run_shard < 0 and ring_is_empty(&session.ring):
-        worker.pacer.begin(session.slot, session.id, worker.now_ms)
+        worker.pacer.begin(session.slot, session.id, worker.now_ms, is_short(worker))
     elif unlikely(worker.pacer.is_full(session.slot)):
         session.sent_bulk = True    # nothing follows the open run, so its shard may defer it
         worker.finish(session)
@@ -293,6 +295,13 @@ cdef class WorkerDispatcher(WorkerState):
         self.script_backoff.pop(session.slot, None)
         unlink_command(self, session)
         return Batches.remove(self, session)
+
+    cdef int release_hold(self, Session session, int32_t shard) except -1:
+        cdef CancelHeader header = CancelHeader(
+            MESSAGE_CANCEL, CANCEL_HOLD, [0, 0], self.shards[shard].epoch, session.slot, 0)
+        if self.shards[shard].up:
+            send_control(self, shard, &header, sizeof(header))
+        return 0
 
     def refuse_busy_reads(self):
         """Answer BUSY to the reads in flight to a shard whose script has become busy."""

@@ -14,19 +14,23 @@ cdef enum:
     GROWTH_MAX = 4              # of a window over the previous one
     COST_NS_MIN = 100
     IDLE_MS = 500
+    BYTES_PER_NS = 2            # of replies: a window has at most 24 MB
+    SHORT_NS_PER_BYTE = 24      # and 500 kB while memory is short
+    SHORT_FIRST_COMMANDS = 4
 
 
-cdef void start_over(Pacer pacer, Window *window) noexcept:
+cdef void start_over(Pacer pacer, Window *window, bint is_short) noexcept:
     cdef int kind
     for kind in range(<int>KINDS):
         window.cost_ns[kind] = pacer.budget_ns // <uint32_t>(
-            FIRST_SIMPLE_COMMANDS if kind < SIMPLE_KINDS else FIRST_SLOW_COMMANDS)
+            SHORT_FIRST_COMMANDS if is_short
+            else FIRST_SIMPLE_COMMANDS if kind < SIMPLE_KINDS else FIRST_SLOW_COMMANDS)
 
 
 cdef void add_window(Pacer pacer) noexcept:
     cdef Window *window = <Window *>buffer_reserve(&pacer.windows, sizeof(Window))
     memset(window, 0, sizeof(Window))
-    start_over(pacer, window)
+    start_over(pacer, window, False)
     pacer.windows.used += sizeof(Window)
 
 
@@ -55,11 +59,12 @@ cdef class Pacer:
     def __dealloc__(self):
         buffer_free(&self.windows)
 
-    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms) noexcept:
+    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms,
+                     bint is_short=False) noexcept:
         cdef Window *window = window_of(self, slot)
         cdef bint was_full = window.charged_ns >= self.budget_ns
         if window.client_id != client_id or (now_ms - window.begun_ms > IDLE_MS and not was_full):
-            start_over(self, window)
+            start_over(self, window, is_short)
         elif was_full or 0 < window.charged_ns < window.spent_ns:
             scale_costs(self, window)
         window.client_id, window.begun_ms = client_id, now_ms
@@ -74,8 +79,11 @@ cdef class Pacer:
         window.kinds |= <uint32_t>1 << kind
         window.charged_ns += window.cost_ns[kind]
 
-    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds) noexcept:
-        window_of(self, slot).spent_ns += nanoseconds
+    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds, size_t reply_bytes=0,
+                     bint is_short=False) noexcept:
+        window_of(self, slot).spent_ns += max(nanoseconds, <uint64_t>(
+            reply_bytes * <size_t>SHORT_NS_PER_BYTE if is_short
+            else reply_bytes // <size_t>BYTES_PER_NS))
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(clients)"""

@@ -15,12 +15,13 @@ from protocol.envelope cimport (
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_SLOW, PART_UNBLOCKED, ClaimHeader,
     ForwardHeader, PartHeader, ReadHeader, ReplyHeader,
 )
+from protocol.held_clients cimport PART_HELD
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.oversize cimport PART_OVERSIZE
 from protocol.part_times cimport SlowCommand, executed_ns, slow_commands, slow_count
 from protocol.reply_pieces cimport unread_bytes
-from router.worker.dispatch.batches cimport ShardState, mark_due
+from router.worker.dispatch.batches cimport ShardState, in_flight_max, mark_due
 from router.worker.dispatch.bundler cimport bundler_ms
 from router.worker.dispatch.busy_reads cimport drop_late_reply
 from router.worker.dispatch.cancellation cimport resolve_unblocks
@@ -34,12 +35,16 @@ from sessions.buffers.output cimport (
     Block, Output, block_free, block_new, output_append, output_append_block, release_buffer,
 )
 from sessions.buffers.ring cimport Pending, ring_at, ring_has
+from sessions.core.rules cimport is_short, note_traffic
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, STATE_BLOCKED, STATE_CLOSED, STATE_SHARD_FULL, Session,
 )
 from sessions.push.ordering cimport MessageOrder, is_in_flight
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
+
+cdef enum:
+    BULK_BYTES_GUESS = 512 << 10    # for a large reply, until it has arrived
 
 # From one link. Then the replies are written out, while they are still in the CPU's cache.
 cdef Knob RECEIVED_BYTES_MAX = knob("received-bytes", 512 << 10, lowest=256)
@@ -106,7 +111,7 @@ cdef int resume_throttled(WorkerState worker) except -1:
         return 0
     worker.full = []
     for session, shard in waiting:
-        if worker.shards[<int32_t>shard].bytes_in_flight > worker.shard_bytes_max // 2:
+        if worker.shards[<int32_t>shard].bytes_in_flight > in_flight_max(worker) // 2:
             worker.full.append((session, shard))
             continue
         session.state &= ~STATE_SHARD_FULL
@@ -132,7 +137,7 @@ cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
             mark_due(worker, shard, False)
             worker.receive_due = True
             break
-    return 0
+    return note_traffic(worker, received)
 
 
 cdef bint wake_publishers(WorkerState worker) noexcept:
@@ -246,6 +251,8 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
                     const char *data) except -1:
     cdef ShardState *state = &worker.shards[shard]
     cdef Output *output
+    if unlikely(part.flags & PART_HELD):
+        session.note_held(shard, part.sequence)
     if unlikely(not ring_has(&session.ring, part.sequence)):
         if not drop_late_reply(worker, session, part):
             raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
@@ -269,7 +276,10 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
         if unlikely(slow_count(part)):
             worker.slow_commands[session.slot] = slow_commands(part, data)
     elif not worker.single and worker.pacer is not None:
-        worker.pacer.spend(session.slot, executed_ns(part))
+        worker.pacer.spend(
+            session.slot, executed_ns(part),
+            part.bytes + (<size_t>BULK_BYTES_GUESS if part.flags & PART_BULK else 0),
+            is_short(worker))
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
             worker.host.note_slow_client(session)
@@ -302,6 +312,11 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     return 0
 
 
+cdef void pace_block(WorkerState worker, const Block *block) noexcept:
+    if worker.pacer is not None and not worker.single and block.size > BULK_BYTES_GUESS:
+        worker.pacer.spend(block.slot, 0, block.size - <size_t>BULK_BYTES_GUESS, is_short(worker))
+
+
 cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_t shard,
                        uint32_t bulk) except -1:
     """Add the large reply `bulk` to an output (NULL: drop it). Return whether it has arrived."""
@@ -312,6 +327,8 @@ cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_
         worker.blocks[shard, bulk] = <uintptr_t>block
     block.slot = slot
     block.shard = shard
+    if ready:
+        pace_block(worker, block)
     if output != NULL:
         output_append_block(output, block)
     elif ready:
@@ -329,6 +346,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
     while link.receive(&message):
         worker.shards[shard].bulk_received += 1
         worker.shards[shard].bytes_read += unread_bytes(message.size)
+        note_traffic(worker, message.size)
         key = shard, worker.shards[shard].bulk_received
         waiting = worker.blocks.pop(key, None)
         block = block_new() if waiting is None else <Block *><uintptr_t>waiting
@@ -351,6 +369,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
         else:
             session = <Session>worker.slots[block.slot]
             session.mark_dirty()
+            pace_block(worker, block)
             if unlikely(worker.client_limit):
                 weigh_reply(session, block.size)
     return 0

@@ -22,12 +22,12 @@ Contract
 5. `send` hands messages to outgoing.pxd, which may hold them until the executor's pass ends.
 """
 
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from actors.ipc.mailbox cimport Link
 from actors.ipc.pieces cimport Joiner
 from protocol.buffer cimport Buffer
-from protocol.envelope cimport CommandHeader, RunHeader
+from protocol.envelope cimport CommandHeader, RunHeader, may_defer
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.state.locks cimport Ticket
 from shards.execution.call.runner cimport Call, Runner
@@ -50,6 +50,7 @@ cdef class Peer:                # the state of one pair of links
     cdef uint32_t served_parts
     cdef dict returned          # client -> RunHeader.round of its script that was handed back
     cdef dict runs              # client -> deque of ParkedRun (parked.pxd)
+    cdef set held               # clients that have to read first: see protocol/held_clients
     cdef dict arrived           # number -> BulkMessage that no run has taken yet
 
 cdef class Answers(Answerer):
@@ -90,6 +91,8 @@ cdef class Answers(Answerer):
     cdef list served_peers              # those with `served_parts`
     cdef Buffer message                 # for messages that are sent on their own
     cdef Outgoing outgoing
+    cdef object pressure                # PRESSURE.state
+    cdef const int64_t *level           # in it
     cdef set unpolled_bulk              # numbers of bulk links that must be read; see Outgoing
 
     cdef uint32_t add_links(self, Link link, Link bulk_link) except? 0xFFFFFFFF
@@ -114,3 +117,7 @@ cdef int execute_limited(Answers answers, const CommandHeader *header, const Key
 
 cdef inline Peer peer_of(Answers answers, uint32_t link):
     return <Peer>answers.peers[link]
+
+
+cdef inline bint is_held(Peer peer, const RunHeader *run) noexcept:
+    return len(peer.held) != 0 and may_defer(run) and run.client in peer.held

@@ -1,5 +1,6 @@
 """Execute runs and send their replies; the contract is in answers.pxd."""
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import F, Place
 from protocol.errors import OVERSIZE_REPLY
 
@@ -10,6 +11,7 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from actors.ipc.pieces cimport Joiner, release_pages
+from actors.ipc.pressure_level cimport holds_back, level_in
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
@@ -18,8 +20,9 @@ from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_BULK,
     RUN_ATOMIC, RUN_INTERNAL, RUN_MULTI, RUN_REPLY_OFF, RUN_TRANSACTION, UNREAD_BYTES_MAX,
     ClaimHeader, CommandHeader, ForwardHeader, PartHeader, ReplyHeader, RunHeader,
-    TransactionHeader,
+    TransactionHeader, may_defer,
 )
+from protocol.held_clients cimport PART_HELD
 from protocol.native cimport out_of_memory, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
@@ -84,6 +87,7 @@ cdef class Peer:
         self.bulk_sent = self.bulk_received = COUNTER_START
         self.returned = {}
         self.runs = {}
+        self.held = set()
         self.arrived = {}
 
     def __dealloc__(self):
@@ -213,6 +217,18 @@ cdef int send_served(Answers answers) except -1:
         peer.served_parts = 0
         clear(&peer.served)
     return 0
+
+
+cdef inline bint must_hold(Answers answers) noexcept:
+    """Whether to hold the client whose reply has filled the message."""
+    return (holds_back(answers.level) and may_defer(&answers.run)
+            and answers.runner.timeline is not None)
+
+
+cdef void hold_client(Answers answers) noexcept:
+    """Hold the client of the part that was just closed."""
+    (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_HELD
+    peer_of(answers, answers.out_link).held.add(answers.run.client)
 
 
 # Execution times
@@ -548,6 +564,8 @@ cdef class Answers(Answerer):
         runner.tracking = self.tracking
         runner.context.tracking = self.tracking
         self.channels = runner.context.channels
+        self.pressure = PRESSURE.state
+        self.level = level_in(self.pressure)
         self.peers = []
         self.outgoing = Outgoing()
         self.outgoing.store = self.store
@@ -632,6 +650,8 @@ cdef class Answers(Answerer):
         # What is after a bulk reply ends it: both halves go in one message, or a death between
         # would leave the client with half a reply.
         if unlikely(observed(self.out.used > self.cut_at, OUT_BYTES_MAX) and status == PART_DONE):
+            if must_hold(self):
+                hold_client(self)
             self.send()
 
     cdef int finish_part(self, bytes replies, uint32_t commands) except -1:
@@ -651,13 +671,18 @@ cdef class Answers(Answerer):
             self.part_open = False
 
     cdef bint cut_part(self) except -1:
-        """Send the run's replies so far. True: its worker is stalled, and no part is open."""
+        """Send the run's replies so far. True: the run has to wait, and no part is open."""
         if self.run.flags & RUN_REPLY_OFF:
             self.out.used = self.part_at + sizeof(PartHeader)
             return False
-        self.park_part()
+        cdef bint holds = must_hold(self)
+        if holds:
+            self.close_part(PART_PARKED, 0)
+            hold_client(self)
+        else:
+            self.park_part()
         self.send()
-        if peer_of(self, self.out_link).stalled:
+        if holds or peer_of(self, self.out_link).stalled:
             return True
         self.open_part(&self.run)
         return False

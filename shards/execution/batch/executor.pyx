@@ -36,7 +36,7 @@ from protocol.envelope cimport (
 )
 from protocol.native cimport fatal, likely, prefetch, unlikely
 from protocol.table cimport CommandSpec
-from shards.execution.batch.answers cimport Answers, Peer, peer_of
+from shards.execution.batch.answers cimport Answers, Peer, is_held, peer_of
 from shards.execution.batch.inbox cimport Inbox, Source
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
@@ -637,7 +637,7 @@ cdef class Executor:
                     run = <const RunHeader *>cursor
                     if unlikely(run.flags & (RUN_BULK | RUN_TRANSACTION | RUN_ATOMIC) != 0
                                 or peer.stalled or has_parked(peer, run.client)
-                                or should_defer(self.parked, run)):
+                                or is_held(peer, run) or should_defer(self.parked, run)):
                         if count:
                             break           # what is gathered comes first
                         self._reach(run)
@@ -691,7 +691,7 @@ cdef class Executor:
                 answers.execute(step.header, &step.key, step.raw)
                 if step.left == 0:
                     answers.close_part(PART_DONE, 0)
-                    stalled = peer.stalled
+                    stalled = peer.stalled or is_held(peer, step.run)
                 else:
                     stalled = unlikely(answers.out.used > answers.cut_at) and answers.cut_part()
                 if likely(not stalled and locks.tickets == tickets

@@ -1,0 +1,21 @@
+"""Native access to the level of memory pressure (actors/ipc/pressure)."""
+
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
+from libc.stdint cimport int64_t
+
+from protocol.native cimport unlikely
+
+cdef enum:
+    LEVEL_HOLD_BACK = 2
+
+
+cdef inline const int64_t *level_in(state) except NULL:
+    """The level's address in `PRESSURE.state`, to which the caller must keep a reference."""
+    cdef Py_buffer view
+    PyObject_GetBuffer(state, &view, PyBUF_SIMPLE)
+    PyBuffer_Release(&view)
+    return <const int64_t *>view.buf
+
+
+cdef inline bint holds_back(const int64_t *level) noexcept nogil:
+    return unlikely(level[0] >= LEVEL_HOLD_BACK)

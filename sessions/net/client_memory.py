@@ -1,0 +1,107 @@
+"""Reports one process's client buffers to actors/ipc/pressure, and disconnects whom that selects.
+
+Holding clients back is done where their commands run: see sessions/core/session.pxd.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from actors.ipc.pressure import PRESSURE, Drop, Holder, Level
+from sessions.net.holders import list_holders, return_free_pages, review_held
+
+if TYPE_CHECKING:
+    from sessions.core.dispatcher import Dispatcher
+    from sessions.core.session import Session
+
+HOLDER_BYTES_MIN: Final = 32 << 10
+"""A client with smaller buffers is neither counted nor disconnected."""
+CHECK_SHARE_MAX: Final = 0.1
+"""The share of the time that checks may take while buffers grow."""
+TRIM_SECONDS: Final = 10.0
+URGENT_TRIM_SECONDS: Final = 0.05
+"""How long a worker keeps the free pages after heavy traffic, normally and under pressure."""
+
+logger = logging.getLogger("shardis")
+
+
+class ClientMemory:
+    def __init__(
+        self, dispatcher: Dispatcher, loop: asyncio.AbstractEventLoop, flush: Callable[[], None]
+    ) -> None:
+        self._dispatcher = dispatcher
+        self._loop = loop
+        self._flush = flush
+        self._progress: dict[Session, tuple[int | None, float]] = {}  # and since when
+        self._check_due_at = 0.0
+        self._is_scheduled = False
+        self._trimmed_at = time.monotonic()
+        self._has_grown = False  # since then
+        self.trims = False
+        """Whether to return free pages. A shard's reclaimer does that itself, without a stall."""
+        dispatcher.on_growth = self._note_growth
+
+    @property
+    def is_watching(self) -> bool:
+        """Whether `check` is due several times a second, even if the process is idle."""
+        return bool(self._progress)
+
+    def _note_growth(self) -> None:
+        self._has_grown = True
+        if PRESSURE.poll() and not self._is_scheduled and time.monotonic() >= self._check_due_at:
+            self._is_scheduled = True
+            self._loop.call_soon(self._check_soon)  # not now: a client is being served
+
+    def _check_soon(self) -> None:
+        self._is_scheduled = False
+        started = time.monotonic()
+        self.check(started)
+        self._check_due_at = started + (time.monotonic() - started) / CHECK_SHARE_MAX
+        self._flush()
+
+    def check(self, now: float) -> None:
+        """Call this several times a second, and flush the sessions afterwards. O(clients)"""
+        sizes: dict[Session, int] = {}
+        before, self._progress = self._progress, {}
+        for session, size, progress in list_holders(self._dispatcher, HOLDER_BYTES_MIN):
+            last, since = before.get(session, (None, now))
+            self._progress[session] = progress, now if last is None or progress != last else since
+            sizes[session] = size
+        patience = PRESSURE.stall_seconds
+        stalled = {one: sizes[one] for one in sizes if now - self._progress[one][1] >= patience}
+        level = PRESSURE.report(Holder.CLIENTS, sum(sizes.values()), sum(stalled.values()))
+        if self.trims and (self._has_grown or before.keys() - sizes.keys()):
+            self._has_grown = True
+            wait = URGENT_TRIM_SECONDS if level >= Level.GIVE_BACK else TRIM_SECONDS
+            if now - self._trimmed_at >= wait or level == Level.DROP:
+                self._trim(now)
+        if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS)):
+            self._disconnect(stalled if drop.is_stalled else sizes, drop)
+            self._trim(now)
+        review_held(self._dispatcher)
+
+    def _trim(self, now: float) -> None:
+        self._trimmed_at, self._has_grown = now, False
+        return_free_pages()
+        if PRESSURE.level >= Level.REFUSE:
+            PRESSURE.read()
+
+    def _disconnect(self, sizes: dict[Session, int], drop: Drop) -> None:
+        missing = drop.size
+        for session in sorted(sizes, key=sizes.__getitem__, reverse=True):
+            if missing <= 0:
+                return
+            logger.warning(
+                "Only %d of %d MB of memory are free. Disconnecting %sclient %d with %.1f MB",
+                max(PRESSURE.free_bytes, 0) >> 20,
+                PRESSURE.limit_bytes >> 20,
+                "stalled " if drop.is_stalled else "",
+                session.id,
+                sizes[session] / (1 << 20),
+            )
+            session.evict()
+            missing -= sizes[session]

@@ -1,0 +1,78 @@
+"""Measures the buffers that disconnecting each client would free, and whether it makes progress."""
+
+from libc.stdint cimport int64_t, uint32_t
+from posix.ioctl cimport ioctl
+
+from sessions.buffers.input cimport input_size
+from sessions.buffers.output cimport output_empty, output_share
+from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty
+from sessions.core.dispatcher cimport Dispatcher
+from sessions.core.session cimport CLASS_REPLICA, STATE_CLOSED, STATE_UNREAD, Session
+
+cdef extern from "<linux/sockios.h>":
+    const int SIOCOUTQ
+
+cdef extern from "<sys/epoll.h>":
+    const int EPOLLOUT
+
+cdef extern from "<malloc.h>" nogil:
+    int malloc_trim(size_t)
+
+
+cdef size_t buffer_bytes(Session session) noexcept:
+    """With its share of the messages that other clients wait for too. O(ring + blocks)"""
+    cdef size_t total = input_size(&session.input) + output_share(&session.output)
+    cdef const Pending *pending
+    cdef uint32_t i
+    if session.waiting is not None:
+        total += session.waiting.raw.used + session.waiting.headers.used
+    for i in range(ring_count(&session.ring)):
+        pending = ring_at(&session.ring, session.ring.head + i)
+        total += output_share(&pending.output)
+    return total
+
+
+cdef object progress_of(Session session):
+    cdef int queued = 0
+    if session.interest & EPOLLOUT:
+        # The socket takes more only when much of its buffer is free, so count what has left that.
+        if session.fd >= 0:
+            ioctl(session.fd, SIOCOUTQ, &queued)
+        return <int64_t>session.sent_bytes - queued
+    if session.blocked or session.waits_for_keys or (
+            not session.state and ring_is_empty(&session.ring) and output_empty(&session.output)):
+        return session.active_ms
+    return None
+
+
+def list_holders(Dispatcher dispatcher not None, size_t bytes_min):
+    """Return (session, bytes, progress) for the evictable clients that hold at least that much.
+
+    `progress` is a number that changes as long as the client reads or sends, or None while it is
+    waiting for the server. O(clients + blocks)
+    """
+    cdef Session session
+    cdef size_t size
+    cdef list found = []
+    for session in dispatcher.sessions:
+        if (session is None or session.id == 0 or session.no_evict or session.state & STATE_CLOSED
+                or session.output_class == CLASS_REPLICA):
+            continue
+        size = buffer_bytes(session)
+        if size >= bytes_min:
+            found.append((session, size, progress_of(session)))
+    return found
+
+
+def review_held(Dispatcher dispatcher not None):
+    """Let the clients continue that need not be held back any longer. O(clients)"""
+    cdef Session session
+    for session in dispatcher.sessions:
+        if session is not None and session.state & STATE_UNREAD:
+            session.heed_unread()
+
+
+def return_free_pages():
+    """Give the heap's free memory back to the kernel. O(free memory)"""
+    with nogil:
+        malloc_trim(0)

@@ -1,0 +1,229 @@
+"""Clients' buffers stay within the server's memory, as measured by the PSS of all its processes.
+
+The servers are empty. Those under pressure get a `memory-limit` of twice their idle size.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import socket
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from protocol.slots import key_slot
+from tests.support import processes
+from tests.support.memory_peak import MemoryPeak, pss_bytes
+from tests.support.patience import until
+from tests.support.replicas import call, info
+from tests.support.resp_client import RespClient, bulk, encode
+from tests.support.servers import Shardis
+
+MIB = 1 << 20
+OK = b"+OK\r\n"
+NOISE = random.Random(1).randbytes(MIB)
+PAGE = NOISE[:200_000]
+LIMIT_BYTES = 180 * MIB
+LIMITED = ("--memory-limit", str(LIMIT_BYTES))
+CLUSTER = ("--cluster-enabled", "yes")
+HAS_ASAN = "asan" in os.environ.get("LD_PRELOAD", "")
+
+pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+without_asan = pytest.mark.skipif(HAS_ASAN, reason="sanitizers take their own time and memory")
+
+Start = Callable[..., Shardis]
+
+
+@contextlib.contextmanager
+def growing_by_less_than(server: Shardis, size: int) -> Iterator[None]:
+    with MemoryPeak(server.pid) as memory:
+        before = memory.current_bytes()
+        yield
+        assert HAS_ASAN or (memory.peak_bytes() - before) / MIB < size / MIB
+
+
+@contextlib.contextmanager
+def within_its_limit(server: Shardis) -> Iterator[None]:
+    with MemoryPeak(server.pid) as memory:
+        yield
+        assert memory.peak_bytes() / MIB < LIMIT_BYTES / MIB
+
+
+def expect(client: RespClient, reply: bytes, count: int, bytes_per_second: float = 1e12) -> None:
+    """Read this reply so many times, without reading ahead."""
+    started, buffer = time.monotonic(), bytearray(len(reply))
+    for done in range(count):
+        rest = memoryview(buffer)
+        while rest:
+            size = client.socket.recv_into(rest)
+            assert size, f"disconnected after {done} replies"
+            rest = rest[size:]
+        assert buffer == reply
+        time.sleep(max(0, started + done * len(reply) / bytes_per_second - time.monotonic()))
+
+
+def subscribe(server: Shardis) -> RespClient:
+    client = server.client()
+    client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+    client.call("SUBSCRIBE", "c")
+    return client
+
+
+def evicted(server: Shardis) -> int:
+    return int(info(server, "stats")["evicted_clients"])
+
+
+def key_of_first_shard() -> str:
+    return next(key for key in map(str, range(100)) if key_slot(key.encode()) < 8192)
+
+
+@pytest.mark.parametrize("place", ["tcp", "tls", "shard port"])
+def test_a_subscriber_that_stays_behind_holds_only_what_it_has_not_read(
+    own_server: Start, place: str
+) -> None:
+    transport, extra = ("tcp", CLUSTER) if place == "shard port" else (place, ())
+    server = own_server(shards=1, workers=1, transport=transport, extra=extra)
+    node, message = server.node(0) if extra else server, NOISE[:10_000]
+    with subscribe(node) as reader, node.client() as writer, growing_by_less_than(server, 30 * MIB):
+        for step in range(80):
+            writer.pipeline([("PUBLISH", "c", message)] * 100)
+            if step >= 10:
+                expect(reader, encode("message", "c", message), 100)
+
+
+def test_a_monitor_that_stays_behind_holds_only_what_it_has_not_read(own_server: Start) -> None:
+    server, value = own_server(shards=1, workers=1), "x" * 10_000
+    with server.client() as monitor, server.client() as writer:
+        monitor.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        monitor.call("MONITOR")
+        with growing_by_less_than(server, 45 * MIB), monitor.socket.makefile("rb") as lines:
+            for step in range(80):
+                writer.pipeline([("SET", "key", value)] * 100)
+                for _ in range(100 if step >= 10 else 0):
+                    assert lines.readline().endswith(b'x"\r\n')
+
+
+def test_an_occasional_large_reply_leaves_no_buffer_behind(own_server: Start) -> None:
+    server, value = own_server(shards=1, workers=1), NOISE[:60_000]
+    call(server, "SET", "page", value)
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(server.client()) for _ in range(500)]
+        with growing_by_less_than(server, 8 * MIB):
+            for client in clients:
+                assert client.call("GET", "page") == bulk(value)
+
+
+@pytest.mark.parametrize(("aof", "copies"), [("no", 1.5), ("yes", 2.5)])
+def test_a_large_block_is_freed_as_it_runs(own_server: Start, aof: str, copies: float) -> None:
+    server = own_server(shards=1, workers=1, extra=("--appendonly", aof))
+    values = {b"key%d" % n: NOISE[n : n + 9001] for n in range(4000)}
+    size = sum(map(len, values.values()))
+    with server.client(60) as client:
+        with growing_by_less_than(server, int(copies * size)):
+            block = [("MULTI",), *(("SET", *item) for item in values.items()), ("EXEC",)]
+            assert client.pipeline(block)[-1] == b"*4000\r\n" + OK * 4000
+        if aof == "yes":
+            assert client.call("DEBUG", "LOADAOF") == OK
+        assert client.pipeline(("GET", key) for key in values) == [*map(bulk, values.values())]
+
+
+@without_asan
+@pytest.mark.parametrize("place", ["one shard", "tls", "three shards", "mget", "shard port"])
+def test_a_long_pipeline_waits_for_its_slow_reader(own_server: Start, place: str) -> None:
+    server = own_server(
+        shards=1 if place in ("one shard", "tls") else 2 if place == "shard port" else 3,
+        workers=1,
+        transport="tls" if place == "tls" else "tcp",
+        extra=LIMITED + (CLUSTER if place == "shard port" else ()),
+    )
+    keys = [key_of_first_shard()] * 4 if place == "shard port" else list("abcd")
+    node = server.node(0) if place == "shard port" else server
+    request, reply = b"".join(encode("GET", key) for key in keys), bulk(PAGE) * 4
+    if place == "mget":
+        request, reply = encode("MGET", *keys), b"*4\r\n" + reply
+    with node.client() as client:
+        client.pipeline(("SET", key, PAGE) for key in keys)
+        with within_its_limit(server):
+            client.send(request * 250)
+            time.sleep(0.5)
+            expect(client, reply, 250, 300e6)
+
+
+@without_asan
+def test_a_client_may_write_its_whole_pipeline_before_it_reads(own_server: Start) -> None:
+    server = own_server(shards=1, workers=1, extra=LIMITED)
+    call(server, "SET", "page", PAGE)
+    with server.client() as client, within_its_limit(server):
+        client.send(encode("GET", "page") * 1000)
+        time.sleep(0.5)
+        client.socket.sendall(encode("SET", "other", PAGE) * 60)  # more than the sockets hold
+        expect(client, bulk(PAGE), 1000)
+        expect(client, OK, 60)
+
+
+@without_asan
+@pytest.mark.parametrize("size", [1000, 100_000])
+def test_a_message_for_many_subscribers_is_held_and_counted_once(
+    own_server: Start, size: int
+) -> None:
+    server, message = own_server(shards=1, workers=1, extra=LIMITED), NOISE[:size]
+    readers = [subscribe(server) for _ in range(20)]
+    with server.client() as writer, within_its_limit(server):
+        for _ in range(100):
+            writer.pipeline([("PUBLISH", "c", message)] * (100_000 // size))
+        time.sleep(0.5)
+        for reader in readers:
+            with reader:
+                expect(reader, encode("message", "c", message) * (100_000 // size), 100)
+
+
+@without_asan
+def test_the_stalled_subscriber_goes_and_the_one_that_reads_stays(own_server: Start) -> None:
+    extra = *LIMITED, "--client-output-buffer-limit", "pubsub 0 0 0"
+    server = own_server(shards=1, workers=2, extra=extra)
+    idle = pss_bytes(server.pid)
+    with subscribe(server) as stalled, subscribe(server) as reader, server.client() as writer:
+        with within_its_limit(server):
+            for step in range(600):
+                writer.call("PUBLISH", "c", PAGE)
+                expect(reader, encode("message", "c", PAGE), int(step >= 50))
+                time.sleep(0.002)
+        assert evicted(server) == 1
+        assert len(stalled.read_to_end()) < 20 * MIB
+        until(lambda: pss_bytes(server.pid) < idle + 35 * MIB, 20)
+
+
+@without_asan
+@pytest.mark.parametrize(
+    "start", [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$400000000\r\n", b"MULTI\r\n"], ids=["value", "block"]
+)
+def test_input_that_cannot_fit_ends_its_connection(own_server: Start, start: bytes) -> None:
+    server = own_server(shards=1, workers=1, extra=LIMITED)
+    with server.client() as client, server.client() as other, within_its_limit(server):
+        client.send(start)
+        for _ in range(600):
+            client.send(encode("GET", PAGE), receive=False)
+        assert evicted(server) == 1
+        assert other.call("PING") == b"+PONG\r\n"
+
+
+@without_asan
+def test_writers_wait_in_their_sockets_for_a_slow_shard(own_server: Start) -> None:
+    server, count = own_server(shards=1, workers=1, extra=LIMITED), 100
+    request = encode("SET", "key", NOISE[:20_000]) * count
+
+    def write(client: RespClient) -> list[bytes]:
+        with client:
+            client.send(request)
+            return client.read_replies(count)
+
+    clients, shard = [server.client(30) for _ in range(80)], server.shard_pids()[0]
+    with within_its_limit(server), ThreadPoolExecutor(len(clients)) as pool:
+        with processes.stopped(shard):
+            replies = pool.map(write, clients)
+            time.sleep(1)
+        assert list(replies) == [[OK] * count] * len(clients)

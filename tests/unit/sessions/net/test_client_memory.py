@@ -1,0 +1,78 @@
+"""What a process reports about its clients' buffers, and whom it disconnects."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from actors.ipc.pressure import Drop, Holder, Level
+from sessions.net import client_memory
+
+MIB = 1 << 20
+WAITS_FOR_THE_SERVER = None
+
+
+class Process:
+    """Checks once a second. Clients are given as (MiB, progress) and known by their index."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.board = Mock(stall_seconds=3, free_bytes=0, limit_bytes=0, level=Level.HOLD_BACK)
+        self.board.report.return_value = Level.HOLD_BACK
+        self.board.claim_drop.return_value = None
+        self.sessions = [Mock(id=number) for number in range(4)]
+        self.holders = Mock()
+        self.now = 0
+        monkeypatch.setattr(client_memory, "PRESSURE", self.board)
+        monkeypatch.setattr(client_memory, "list_holders", self.holders)
+        monkeypatch.setattr(client_memory, "review_held", Mock())
+        self.memory = client_memory.ClientMemory(Mock(), Mock(), Mock())
+
+    def check(self, *clients: tuple[int, int | None]) -> tuple[int, int]:
+        """Return the MiB that are reported as held, and as stalled."""
+        self.holders.return_value = [
+            (self.sessions[i], size * MIB, progress) for i, (size, progress) in enumerate(clients)
+        ]
+        self.now += 1
+        self.memory.check(self.now)
+        holder, held, stalled = self.board.report.call_args.args
+        assert holder is Holder.CLIENTS
+        return held // MIB, stalled // MIB
+
+
+@pytest.fixture
+def process(monkeypatch: pytest.MonkeyPatch) -> Process:
+    return Process(monkeypatch)
+
+
+def test_a_client_is_stalled_after_seconds_without_progress(process: Process) -> None:
+    reports = [process.check((10, 7), (20, n), (40, WAITS_FOR_THE_SERVER)) for n in range(4)]
+    assert reports == [(70, 0), (70, 0), (70, 0), (70, 10)]
+    assert process.check((10, 8)) == (10, 0)
+
+
+def test_a_new_backlog_gets_its_own_time(process: Process) -> None:
+    for _ in range(3):
+        process.check((10, 7))
+    assert process.check() == (0, 0)
+    assert not process.memory.is_watching
+    assert process.check((10, 7)) == (10, 0)
+
+
+@pytest.mark.parametrize(
+    ("drop", "victims"),
+    [
+        (None, []),
+        (Drop(15 * MIB, True), [2]),
+        (Drop(16 * MIB, True), [1, 2]),
+        (Drop(500 * MIB, True), [0, 1, 2]),
+        (Drop(16 * MIB, False), [3]),
+    ],
+)
+def test_the_largest_go_first_and_only_as_many_as_needed(
+    process: Process, drop: Drop | None, victims: list[int]
+) -> None:
+    for second in range(4):
+        process.board.claim_drop.return_value = drop if second == 3 else None
+        process.check((9, 0), (12, 0), (15, 0), (100, second))
+    assert [one.id for one in process.sessions if one.evict.called] == victims
