@@ -47,6 +47,7 @@ from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.dispatch.event_order import eventless_commands, ordered_classes
 from router.worker.dispatch.expectation import Expectation
 from router.worker.dispatch.pacing import Pacer
+from router.worker.dispatch.room import InFlightLimits
 from router.worker.host import Host
 from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
@@ -123,6 +124,7 @@ class Worker(Host):
         if boot.index != REPLICATOR:
             join_windows(boot.index)
             dispatcher.pacer = Pacer()
+            self.connections.memory.on_reading = InFlightLimits(dispatcher, self.settings).update
         self.reactor.unread = UnreadInput(boot.rounds)
         self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
         self.dispatcher.journal = boot.journal
@@ -506,7 +508,9 @@ class Worker(Host):
     def _has_unanswered(self) -> bool:
         has_held = self.holding is not None and self.holding.replies.bytes
         return bool(self.barriers or self.clients.has_batches or has_held) or any(
-            session is not None and session.unanswered and not session.blocked
+            session is not None
+            and session.unanswered
+            and not (session.blocked or session.is_held_back)
             for session in self.dispatcher.sessions
         )
 

@@ -43,6 +43,8 @@ class ClientMemory:
         self._has_grown = False  # since then
         self.trims = False
         """Whether to return free pages. A shard's reclaimer does that itself, without a stall."""
+        self.on_reading: Callable[[], None] = lambda: None
+        """Called when the free memory may have changed."""
         dispatcher.on_growth = self._note_growth
 
     @property
@@ -52,6 +54,7 @@ class ClientMemory:
 
     def _note_growth(self) -> None:
         self._has_grown = True
+        self.on_reading()
         if PRESSURE.poll() and not self._is_scheduled and time.monotonic() >= self._check_due_at:
             self._is_scheduled = True
             self._loop.call_soon(self._check_soon)  # not now: a client is being served
@@ -82,6 +85,7 @@ class ClientMemory:
         if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS)):
             self._disconnect(stalled if drop.is_stalled else sizes, drop)
             self._trim(now)
+        self.on_reading()
         review_held(self._dispatcher)
 
     def _trim(self, now: float) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from actors.ipc.pressure import PRESSURE, Level
 from router.worker.dispatch.pacing import Pacer
+from router.worker.dispatch.room import InFlightLimits
 from tests.sim.sharers import calm_world
 from tests.sim.test_batching import A, B, C, Connection, D, direct, rest
 from tests.sim.world import Options, World, seeds
@@ -54,7 +55,9 @@ class Reader(Connection):
 
 def start(options=CALM):
     world = calm_world(1, options)
-    world.workers[0].host.dispatcher.pacer = Pacer()
+    dispatcher = world.workers[0].host.dispatcher
+    dispatcher.pacer = Pacer()
+    InFlightLimits(dispatcher, {}).fit(0)
     for key in A, B, C:
         direct(world, "SET", key, PAGE)
     return world

@@ -16,7 +16,7 @@ from router.worker.dispatch.group_commit cimport GroupCommit
 from router.worker.dispatch.pacing cimport Pacer
 from router.worker.dispatch.shard_set cimport ShardSet, shard_add
 from sessions.core.dispatcher cimport Dispatcher
-from sessions.core.session cimport STATE_BARRIER, Session, is_short
+from sessions.core.session cimport STATE_BARRIER, Session
 
 cdef struct ShardState:
     Buffer batch                # the message under construction; a small one may outlast the tick
@@ -86,10 +86,6 @@ cdef inline void mark_due(Batches batches, int32_t shard, bint bulk) noexcept:
     else:
         batches.shards[shard].due = True
     shard_add(&batches.woken, shard)
-
-# With more under way to a shard, its clients wait.
-cdef inline uint64_t in_flight_max(Batches batches) noexcept:
-    return batches.shard_bytes_max // 16 if is_short(batches) else batches.shard_bytes_max
 
 # Whether scripts run for too long somewhere.
 cdef inline bint some_are_busy(Batches batches) noexcept:

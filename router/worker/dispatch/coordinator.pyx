@@ -51,7 +51,6 @@ from router.worker.dispatch.stream_reads cimport add_stream_read, count_streams,
 from sessions.buffers.output cimport output_bytes, output_free
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_is_empty
-from sessions.core.rules cimport is_short
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
 )
@@ -815,7 +814,7 @@ cdef class Coordination(MergedRequest):
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
         if self.batches.pacer is not None:
-            self.batches.pacer.spend(session.slot, self.duration_ns, size, is_short(self.batches))
+            self.batches.pacer.spend(session.slot, self.duration_ns, size)
         session.complete_pending(self.sequence)
         return self.advance()
 

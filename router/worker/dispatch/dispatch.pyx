@@ -53,7 +53,6 @@ from router.worker.dispatch.routing cimport (
 from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, close_run, duplicate
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
 from sessions.buffers.ring cimport ring_is_empty
-from sessions.core.rules cimport is_short
 from sessions.core.session cimport ATTENTION_SCRIPT, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session
 from sessions.net.hangups cimport watch_session
 from sessions.push.subscriptions cimport Subscriptions
@@ -76,7 +75,7 @@ cdef inline bint is_paced(WorkerState worker, Session session) noexcept:
 cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
     """Stop a client whose window is full, until all its requests are answered."""
     if worker.run_shard < 0 and ring_is_empty(&session.ring):
-        worker.pacer.begin(session.slot, session.id, worker.now_ms, is_short(worker))
+        worker.pacer.begin(session.slot, session.id, worker.now_ms)
     elif unlikely(worker.pacer.is_full(session.slot)):
         session.sent_bulk = True    # nothing follows the open run, so its shard may defer it
         worker.finish(session)

@@ -10,8 +10,8 @@ Contract
    rise at once, but fall only after a full window, and by a limited factor, as in TCP's slow start.
 3. Costs are per client, and start high: one command can be cheap on one key and slow on another.
    They start over when the client has been idle.
-4. Replies count as time too, so that a window does not bring many more bytes than the one before.
-   While memory is short they count for more, and costs start higher.
+4. Replies count as time too: `reply_bytes_max` of them use up the budget. If that is small, a first
+   window has fewer commands, because nothing is known about their replies.
 """
 
 cimport cython
@@ -35,12 +35,11 @@ cdef struct Window:
 @cython.final
 cdef class Pacer:
     cdef uint32_t budget_ns
+    cdef public size_t reply_bytes_max
     cdef Buffer windows         # Window, by session slot
 
-    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms,
-                     bint is_short=*) noexcept
+    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms) noexcept
     cpdef bint is_full(self, uint32_t slot) noexcept
     # `code` tells commands apart.
     cpdef void charge(self, uint32_t slot, uint32_t code, bint may_be_slow) noexcept
-    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds, size_t reply_bytes=*,
-                     bint is_short=*) noexcept
+    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds, size_t reply_bytes=*) noexcept

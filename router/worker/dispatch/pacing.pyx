@@ -14,23 +14,21 @@ cdef enum:
     GROWTH_MAX = 4              # of a window over the previous one
     COST_NS_MIN = 100
     IDLE_MS = 500
-    BYTES_PER_NS = 2            # of replies: a window has at most 24 MB
-    SHORT_NS_PER_BYTE = 24      # and 500 kB while memory is short
-    SHORT_FIRST_COMMANDS = 4
+    FIRST_REPLY_BYTES = 192 << 10   # assumed for each command of a first window
 
 
-cdef void start_over(Pacer pacer, Window *window, bint is_short) noexcept:
+cdef void start_over(Pacer pacer, Window *window) noexcept:
+    cdef size_t fitting = max(pacer.reply_bytes_max // <size_t>FIRST_REPLY_BYTES, <size_t>1)
     cdef int kind
     for kind in range(<int>KINDS):
-        window.cost_ns[kind] = pacer.budget_ns // <uint32_t>(
-            SHORT_FIRST_COMMANDS if is_short
-            else FIRST_SIMPLE_COMMANDS if kind < SIMPLE_KINDS else FIRST_SLOW_COMMANDS)
+        window.cost_ns[kind] = pacer.budget_ns // <uint32_t>min(fitting, <size_t>(
+            FIRST_SIMPLE_COMMANDS if kind < SIMPLE_KINDS else FIRST_SLOW_COMMANDS))
 
 
 cdef void add_window(Pacer pacer) noexcept:
     cdef Window *window = <Window *>buffer_reserve(&pacer.windows, sizeof(Window))
     memset(window, 0, sizeof(Window))
-    start_over(pacer, window, False)
+    start_over(pacer, window)
     pacer.windows.used += sizeof(Window)
 
 
@@ -55,16 +53,16 @@ cdef class Pacer:
 
     def __cinit__(self, uint32_t budget_ns=BUDGET_NS):
         self.budget_ns = budget_ns
+        self.reply_bytes_max = <size_t>FIRST_SIMPLE_COMMANDS * <size_t>FIRST_REPLY_BYTES
 
     def __dealloc__(self):
         buffer_free(&self.windows)
 
-    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms,
-                     bint is_short=False) noexcept:
+    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms) noexcept:
         cdef Window *window = window_of(self, slot)
         cdef bint was_full = window.charged_ns >= self.budget_ns
         if window.client_id != client_id or (now_ms - window.begun_ms > IDLE_MS and not was_full):
-            start_over(self, window, is_short)
+            start_over(self, window)
         elif was_full or 0 < window.charged_ns < window.spent_ns:
             scale_costs(self, window)
         window.client_id, window.begun_ms = client_id, now_ms
@@ -79,11 +77,10 @@ cdef class Pacer:
         window.kinds |= <uint32_t>1 << kind
         window.charged_ns += window.cost_ns[kind]
 
-    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds, size_t reply_bytes=0,
-                     bint is_short=False) noexcept:
-        window_of(self, slot).spent_ns += max(nanoseconds, <uint64_t>(
-            reply_bytes * <size_t>SHORT_NS_PER_BYTE if is_short
-            else reply_bytes // <size_t>BYTES_PER_NS))
+    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds, size_t reply_bytes=0) noexcept:
+        if unlikely(reply_bytes * self.budget_ns > nanoseconds * self.reply_bytes_max):
+            nanoseconds = reply_bytes * self.budget_ns // self.reply_bytes_max
+        window_of(self, slot).spent_ns += nanoseconds
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(clients)"""

@@ -21,7 +21,7 @@ from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.oversize cimport PART_OVERSIZE
 from protocol.part_times cimport SlowCommand, executed_ns, slow_commands, slow_count
 from protocol.reply_pieces cimport unread_bytes
-from router.worker.dispatch.batches cimport ShardState, in_flight_max, mark_due
+from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.bundler cimport bundler_ms
 from router.worker.dispatch.busy_reads cimport drop_late_reply
 from router.worker.dispatch.cancellation cimport resolve_unblocks
@@ -35,7 +35,7 @@ from sessions.buffers.output cimport (
     Block, Output, block_free, block_new, output_append, output_append_block, release_buffer,
 )
 from sessions.buffers.ring cimport Pending, ring_at, ring_has
-from sessions.core.rules cimport is_short, note_traffic
+from sessions.core.rules cimport note_traffic
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, STATE_BLOCKED, STATE_CLOSED, STATE_SHARD_FULL, Session,
 )
@@ -111,7 +111,7 @@ cdef int resume_throttled(WorkerState worker) except -1:
         return 0
     worker.full = []
     for session, shard in waiting:
-        if worker.shards[<int32_t>shard].bytes_in_flight > in_flight_max(worker) // 2:
+        if worker.shards[<int32_t>shard].bytes_in_flight > worker.shard_bytes_max // 2:
             worker.full.append((session, shard))
             continue
         session.state &= ~STATE_SHARD_FULL
@@ -278,8 +278,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     elif not worker.single and worker.pacer is not None:
         worker.pacer.spend(
             session.slot, executed_ns(part),
-            part.bytes + (<size_t>BULK_BYTES_GUESS if part.flags & PART_BULK else 0),
-            is_short(worker))
+            part.bytes + (<size_t>BULK_BYTES_GUESS if part.flags & PART_BULK else 0))
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
             worker.host.note_slow_client(session)
@@ -314,7 +313,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
 
 cdef void pace_block(WorkerState worker, const Block *block) noexcept:
     if worker.pacer is not None and not worker.single and block.size > BULK_BYTES_GUESS:
-        worker.pacer.spend(block.slot, 0, block.size - <size_t>BULK_BYTES_GUESS, is_short(worker))
+        worker.pacer.spend(block.slot, 0, block.size - <size_t>BULK_BYTES_GUESS)
 
 
 cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_t shard,
