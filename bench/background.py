@@ -1,11 +1,13 @@
 """Times a shard's background work when idle, beside a light load, and beside a saturating one.
 
-    python -m bench.background [--keys N] [--work save,...] [--tree OTHER_CHECKOUT]
+    python -m bench.background [--keys N] [--work save,...] [--shards N] [--tree OTHER_CHECKOUT]
 
 The light load is 5,000 SETs a second, and the saturating one 50 clients with pipelines of 16.
 Redis runs the work that it has too. "auto" is the time until a saturated server with the default
 save points has split, counted from the start of a save; it needs an idle CPU. "evict" halves
 maxmemory, "index" indexes one hash per 20 keys, and "regroup" changes the slot of every key.
+"together" runs an index build of one hash per 3 keys, their expiry and a save beside 50 clients
+without pipelines, until the first of them ends. Those clients should keep 30% of their rate.
 
 The exit status is 1 if BGSAVE misses a target: beside the light load, twice its idle time and less
 than Redis's; beside the saturating one, six times, while clients keep 70% of their rate.
@@ -35,6 +37,7 @@ OPTIONS: Final = ("--enable-debug-command", "yes", "--repl-diskless-sync-delay",
 VALUE_BYTES: Final = 100
 LIGHT_RATE: Final = 5000
 LOADS: Final = {"idle": (0, 0), "light": (10, 1), "saturated": (50, 16)}
+CLIENTS: Final = LOADS | {"plain": (50, 1)}
 """The number of clients, and the length of their pipelines."""
 REQUESTS: Final = 20_000
 BEFORE_SECONDS: Final = 2.0
@@ -44,7 +47,7 @@ SLOWDOWNS_MAX: Final = {"light": 2, "saturated": 6}
 RATE_SHARE_MIN: Final = 0.7
 SCRIPT_KEYS: Final = 100_000
 EXPIRE: Final = "for n = ARGV[1], ARGV[2] do redis.call('PEXPIRE', 'key:' .. n, 1) end"
-DOCUMENTS: Final = "for n = ARGV[1], ARGV[2], 20 do redis.call('HSET', 'doc:' .. n, 'n', n) end"
+DOCUMENTS: Final = "for n = ARGV[1], ARGV[2], {} do redis.call('HSET', 'doc:' .. n, 'n', n) end"
 
 
 class Result(NamedTuple):
@@ -53,9 +56,9 @@ class Result(NamedTuple):
     p99_ms: float
 
 
-def await_info(client: Client, section: str, pattern: str) -> None:
+def await_info(client: Client, sections: str, pattern: str) -> None:
     deadline = time.monotonic() + WORK_SECONDS_MAX
-    while not re.search(pattern, client.call("INFO", section)):
+    while not re.search(pattern, client.call("INFO", *sections.split())):
         if time.monotonic() > deadline:
             raise ServerFailed(f"INFO never showed {pattern}")
         time.sleep(POLL_SECONDS)
@@ -118,14 +121,30 @@ def auto(client: Client) -> None:
     await_info(client, "shards", r"(?s)(?=.*\bshard1:).*resizing:0")
 
 
-OURS_ONLY: Final = (index, regroup, split, auto)
+def together(client: Client) -> None:
+    client.call("FT.CREATE", "docs", "PREFIX", "1", "doc:", "SCHEMA", "n", "NUMERIC")
+    client.call("BGSAVE")
+    client.call("DEBUG", "SET-ACTIVE-EXPIRE", "1")
+    await_info(
+        client,
+        "persistence keyspace search",
+        r"rdb_bgsave_in_progress:0|expires=0\b|indexes_building:0",
+    )
+
+
+OURS_ONLY: Final = (index, regroup, split, auto, together)
 WORK: Final = {work.__name__: work for work in (save, rewrite, sync, expire, evict, *OURS_ONLY)}
-SETUP_SCRIPTS: Final = {"expire": EXPIRE, "index": DOCUMENTS}
+SETUP_SCRIPTS: Final = {
+    "expire": EXPIRE,
+    "index": DOCUMENTS.format(20),
+    "together": f"{EXPIRE} {DOCUMENTS.format(3)}",
+}
+ONLY_LOADS: Final = {"auto": ["saturated"], "together": ["plain"]}
 
 
 def write(server: Server, load: str, keys: int, waits: list[float], over: threading.Event) -> None:
     """Send the load until `over`, and append each request's latency to `waits`."""
-    clients, depth = LOADS[load]
+    clients, depth = CLIENTS[load]
     names = (b"key:%d" % random.randrange(keys) for _ in itertools.count())
     commands = (encode([b"SET", name, bytes(VALUE_BYTES)]) for name in names)
     requests = itertools.cycle(
@@ -151,7 +170,7 @@ def measure(server: Server, work: Callable[[Client], None], load: str, keys: int
     target = Target(host="127.0.0.1", port=server.port, timeout_seconds=WORK_SECONDS_MAX)
     with Client(target) as client, ThreadPoolExecutor() as pool:
         client.call("DEBUG", "POPULATE", str(keys), "key", str(VALUE_BYTES))
-        if work is expire:
+        if work in (expire, together):
             client.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
         if script := SETUP_SCRIPTS.get(work.__name__):
             for first in range(1, keys, SCRIPT_KEYS):
@@ -187,17 +206,18 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Time background work beside clients.")
     parser.add_argument("--keys", type=int, default=10_000_000)
     parser.add_argument("--work", default="save", help=f"some of {','.join(WORK)}")
+    parser.add_argument("--shards", type=int, default=1)
     parser.add_argument("--tree", type=Path, default=ROOT, help="the checkout to measure")
     options = parser.parse_args()
     starts: dict[str, Callable[[], Server]] = {
-        "shardis": lambda: start_shardis(1, 1, *OPTIONS, tree=options.tree),
+        "shardis": lambda: start_shardis(1, options.shards, *OPTIONS, tree=options.tree),
         "Redis": lambda: start_redis(options=OPTIONS),
     }
     is_met = True
     for work in (WORK[name] for name in options.work.split(",")):
         results = {}
         names = ["shardis"] if work in OURS_ONLY else list(starts)
-        for name, load in itertools.product(names, ["saturated"] if work is auto else list(LOADS)):
+        for name, load in itertools.product(names, ONLY_LOADS.get(work.__name__, list(LOADS))):
             server = starts[name]()
             try:
                 result = results[name, load] = measure(server, work, load, options.keys)

@@ -13,10 +13,16 @@ class Activity(NamedTuple):
     cpu_ns: int  # the CPU time used by all its threads
 
 
-def activity_of(pid: int) -> Activity:
+def cpu_time_ns(pid: int) -> int:
+    """Return the CPU time of all of a process's threads, or 0 if it has exited."""
     try:
-        cpu_ns = time.clock_gettime_ns(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns
+        return time.clock_gettime_ns(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns
     except OSError:
+        return 0
+
+
+def activity_of(pid: int) -> Activity:
+    if not (cpu_ns := cpu_time_ns(pid)):
         return Activity("stopped", 0)
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:

@@ -68,6 +68,7 @@ from shards.process.regrouping import Regrouping
 from shards.process.router_client import RouterClient
 from shards.process.sampling import Sampling
 from shards.process.scheduler import Scheduler
+from shards.process.server_load import follow_server_load
 from shards.process.stats import StatsReporter
 from shards.replica.replica import ShardReplica
 
@@ -284,6 +285,7 @@ class ShardProcess:
         inputs.register(self.scheduler.fileno(), select.POLLIN)
         DEMAND.has_input = lambda: inputs.poll(0) or self.executor.has_more
         DEMAND.cpu_seconds = partial(working_seconds, self.stats.fused_loop)
+        follow_server_load(self.loop, self.boot, DEMAND)
         run_process(self.loop, self._start())
 
     async def _start(self) -> None:
