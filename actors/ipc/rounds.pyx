@@ -10,6 +10,7 @@ from posix.mman cimport (
 
 from actors.ipc.contention cimport Contention
 from actors.ipc.delegations cimport Delegations, delegations_in, reset_worker
+from actors.ipc.hold_board cimport HoldTable
 from actors.ipc.move_targets cimport MoveTargets
 from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add, atomic_store
 from actors.ipc.shared_state cimport SharedState, shared_state
@@ -50,7 +51,7 @@ cdef class Rounds:
         self.size = (header + <size_t>SHARDS_MAX * sizeof(Progress)
                      + (addressed + announcements) * sizeof(int64_t)
                      + <size_t>WORKERS_MAX * sizeof(Outbox)
-                     + <size_t>SHARDS_MAX * sizeof(Contention)
+                     + <size_t>SHARDS_MAX * (sizeof(HoldTable) + sizeof(Contention))
                      + sizeof(TimeSpans) + sizeof(Delegations) + sizeof(MoveTargets))
         cdef void *base = mmap(NULL, self.size, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0)

@@ -7,6 +7,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint32_t
 from libc.string cimport memcpy, memset
 
+from actors.ipc.hold_board cimport Posting, hold_table, is_lifted
 from actors.ipc.page cimport SHARDS_MAX, atomic_load
 from actors.ipc.rounds cimport Rounds
 from protocol.counters cimport COUNTER_START
@@ -22,6 +23,26 @@ cdef extern from * nogil:
     #define ORDERING_FENCE() __atomic_thread_fence(__ATOMIC_SEQ_CST)
     """
     void fence "ORDERING_FENCE"()
+
+
+@cython.final
+@cython.internal
+cdef class Hold:
+    cdef Posting posting
+    cdef int64_t time_ns        # newer entries wait for it; INT64_MAX once it was skipped
+    cdef list chunks            # of entries
+
+
+cdef int64_t open_lifted(MessageOrder order) except? -1:
+    """Take the entries of lifted holds, and return the earliest time of the others. O(holds)"""
+    cdef int64_t earliest = INT64_MAX
+    cdef Hold hold
+    for (shard, number), hold in list(order.holds.items()):
+        if order.rounds is not None and is_lifted(hold_table(order.rounds, shard), &hold.posting):
+            order.lift(shard, number)
+        else:
+            earliest = min(earliest, hold.time_ns)
+    return earliest
 
 
 @cython.final
@@ -48,12 +69,15 @@ cdef class MessageOrder:
         if not 0 <= shard < <int32_t>SHARDS_MAX:
             raise ValueError(f"invalid shard index {shard}")
         self.shards = max(self.shards, shard + 1)
-        self.holds.update({hold: INT64_MAX for hold in self.holds if hold[0] == shard})
+        for (holder, _), hold in self.holds.items():
+            if holder == shard:
+                (<Hold>hold).time_ns = INT64_MAX
         if self.announced != NULL:
             self.received[shard] = <uint32_t>atomic_load(&self.announced[shard])
 
     def drop_holds(self, int32_t shard):
-        """Forget what a dead shard has withheld, and return whether there was any. O(holds)"""
+        """Forget a dead shard's holds that are not lifted, and return whether it had any."""
+        open_lifted(self)
         return bool([self.holds.pop(hold) for hold in list(self.holds) if hold[0] == shard])
 
     def awaited(self):
@@ -87,17 +111,42 @@ cdef class MessageOrder:
         self.newest_ns[shard] = max(self.newest_ns[shard], entry.time_ns)
         return 0
 
+    cdef int hold(self, int32_t shard, const ForwardEntry *entry, const char *body) except -1:
+        cdef Hold hold = self.holds.get((shard, entry.number))
+        if entry.channel != sizeof(Posting):
+            raise ValueError("pub/sub hold without a posting")
+        if hold is None:
+            hold = self.holds[shard, entry.number] = Hold.__new__(Hold)
+            hold.time_ns, hold.chunks = entry.time_ns, []
+            memcpy(&hold.posting, body, sizeof(Posting))
+        hold.chunks.append(PyBytes_FromStringAndSize(body + sizeof(Posting), entry.message))
+        return 0
+
+    cdef int lift(self, int32_t shard, uint32_t number) except -1:
+        cdef Hold hold = self.holds.pop((shard, number), None)
+        cdef ForwardEntry entry
+        cdef bytes chunk
+        cdef size_t at
+        for chunk in () if hold is None else hold.chunks:
+            at = 0
+            while at < <size_t>len(chunk):
+                memcpy(&entry, PyBytes_AS_STRING(chunk) + at, sizeof(entry))
+                self.add(shard, &entry, PyBytes_AS_STRING(chunk) + at + sizeof(entry))
+                at += sizeof(entry) + <size_t>entry.channel + entry.message
+        return 0
+
     cdef list take_ready(self):
         cdef int64_t until_ns = INT64_MAX
         cdef int32_t shard
         cdef list ready = self.waiting
         fence()     # a counter that is incremented after this belongs to newer entries
+        cdef int64_t held_ns = open_lifted(self) if self.holds else INT64_MAX
         if self.waiting_bytes <= <size_t>WAITING_BYTES_MAX:
             for shard in range(self.shards):
                 if is_in_flight(self, shard):
                     until_ns = min(until_ns, self.newest_ns[shard])
-            if self.holds:
-                until_ns = min(until_ns, <int64_t>min(self.holds.values()) - 1)
+            if held_ns != INT64_MAX:
+                until_ns = min(until_ns, held_ns - 1)
         if until_ns <= self.delivered_ns:
             return []
         ready.sort()

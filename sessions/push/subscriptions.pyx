@@ -288,10 +288,11 @@ cdef class Subscriptions:
         """What it has not answered yet, nobody waits for."""
         cdef Change change
         self.order.skip(shard)
+        is_lost = self.order.drop_holds(shard)
         for change in list(self.changes.values()):
             if shard in change.missing and not self.order.confirm_last(shard, change.number):
                 self._known(change, shard)
-        if self.order.drop_holds(shard):    # their transactions may have been acknowledged
+        if is_lost:     # their transactions may still commit
             self.close_all(f"shard {shard} was lost with messages for them")
 
     # -- messages
@@ -311,9 +312,9 @@ cdef class Subscriptions:
             if entry.kind == FORWARD_SERIAL:
                 self.order.received[shard] = entry.number
             elif entry.kind == FORWARD_HOLD:
-                self.order.holds.setdefault((shard, entry.number), entry.time_ns)
+                self.order.hold(shard, &entry, data)
             elif entry.kind == FORWARD_LIFT:
-                self.order.holds.pop((shard, entry.number), None)
+                self.order.lift(shard, entry.number)
             elif self.sorts or self.order.waiting:
                 self.order.add(shard, &entry, data)
             else:

@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 
 from tests.checking.requests import ACCOUNTS
-from tests.checking.workload import GROUP_REFUSAL, Workload
+from tests.checking.workload import GROUP_REFUSAL, PIPELINE_MAX, Workload
 from tests.support.patience import until
 from tests.support.resp_client import encode
 
@@ -25,11 +25,11 @@ THREADS_MAX = 32
 class Clients(contextlib.ExitStack):
     """`connect(turn)` returns a context manager for a RespClient, to any server of a group."""
 
-    def __init__(self, connect, *, writers=3, pause=0.1, wait_for=0, seed=0):
+    def __init__(self, connect, *, writers=3, pause=0.1, wait_for=0, seed=0, depth=PIPELINE_MAX):
         super().__init__()
         self.workload, self.paths = Workload(refusal=GROUP_REFUSAL), MIXED
         self.pause, self.has_witnesses = pause, True
-        self._connect, self._wait_for = connect, wait_for
+        self._connect, self._wait_for, self._depth = connect, wait_for, depth
         self._stop, self._is_paused, self._running = threading.Event(), False, []
         roles = [None] * writers + [[path] for path in WITNESSES]
         self._busy, self._served = [threading.Lock() for _ in roles], [0] * len(roles)
@@ -72,7 +72,7 @@ class Clients(contextlib.ExitStack):
         with self._busy[at]:
             if is_idle or self._is_paused:
                 return True
-            options = {"wait_for": self._wait_for * (at % 2), **({"depth": 1} if paths else {})}
+            options = {"wait_for": self._wait_for * (at % 2), "depth": 1 if paths else self._depth}
             is_served = self.workload.exchange(send, random, paths or self.paths, **options)
             self._served[at] += is_served
             return is_served
@@ -80,7 +80,7 @@ class Clients(contextlib.ExitStack):
     def _listen(self, client):
         client.send(encode(*self.workload.subscription))
         while not (push := self.read(client)).startswith(b"-"):
-            self.workload.hear(push)
+            self.workload.hear(push, client)
 
     def await_writes(self, count=5):
         """Wait until every active client has been served `count` more times."""

@@ -33,6 +33,11 @@ return {
     redis.call('RPUSH', ARGV[1] .. 'log', ARGV[2]),
     redis.call('INCRBYFLOAT', ARGV[1] .. 'balance', ARGV[3])}
 """
+SLOW_SECONDS = 0.8  # longer than other messages wait for a shard
+SPIN = """
+local started = os.clock()
+repeat until os.clock() - started >= tonumber(ARGV[1])
+"""
 CREATE_ONCE = """
 if redis.call('SETNX', KEYS[1], 1) == 1 then redis.call('SETRANGE', KEYS[2], ARGV[1], 'x') end
 """
@@ -47,7 +52,7 @@ def path(name):
 
 
 def _begin(load, random, *places, chosen=None):
-    chosen = chosen or tuple(random.sample(range(ACCOUNTS), 2))
+    chosen = tuple(random.sample(range(ACCOUNTS), 2)) if chosen is None else chosen
     write = load.ledger.begin(*((load.key(at, "log"),) for at in chosen), *places)
     load.payments[write.token] = payment = Payment(write, chosen, random.randint(1, 100))
     return payment
@@ -123,6 +128,20 @@ def transfer(load, random):
 def published_transfer(load, random):
     payment = _begin(load, random)
     return _block(load, payment, ("PUBLISH", load.channel, payment.write.token))
+
+
+@path("one shard's messages")
+def announcement(load, random):
+    """It pays nothing and needs no locked key, so it can overtake a stalled shard's messages."""
+    key = load.key(random.randrange(ACCOUNTS), "cold")
+    write = _begin(load, random, (key,), chosen=()).write
+    commands = ("RPUSH", key, write.token), ("PUBLISH", load.channel, write.token)
+    yield write, [("MULTI",), *commands, ("EXEC",)]
+
+
+@path("slow script")
+def spin(load, random):
+    yield None, [("EVAL", SPIN, 1, load.key(random.randrange(ACCOUNTS), "unlocked"), SLOW_SECONDS)]
 
 
 @path("bundle")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 
 from tests.checking.bank import Account, replay
 from tests.checking.ledger import Ledger, Outcome
@@ -41,6 +41,7 @@ class Workload:
         self._tags, self._refusal = tags or spread_tags(), refusal
         self.ledger, self.payments, self.audits, self.pops = Ledger(), {}, [], []
         self.served, self.observed = Counter(), Counter()
+        self._announced = defaultdict(list)  # the writes that each listener has heard of, in order
         self.queue = self.key(0, "jobs"), self.key(1, "done")
         self.mailboxes, self.mirrors = self._each("mail")[:2], self._each("mirror")
         self.large = [self.key(0, "has large"), *self._each("large")[:2]]
@@ -104,13 +105,26 @@ class Workload:
         self.observed[witness] += 1
         self.payments[token].write.observe(witness)
 
-    def hear(self, push):
+    def hear(self, push, listener=None):
         """Take a raw reply or message from a connection that has sent `subscription`."""
         match plain(parse(push)):
             case ["message", self.channel, token]:
                 self.observe(token, "a subscriber")
             case ["message", _, key] if "}receipt:" in key:
-                self.observe(key.rpartition(":")[2], "a keyspace event")
+                self.observe(token := key.rpartition(":")[2], "a keyspace event")
+            case _:
+                return
+        if listener is not None:
+            self._announced[listener].append(self.payments[token].write)
+
+    def check_order(self):
+        """Nothing that was sent after a reply may be heard before that request's messages."""
+        assert self._announced
+        for writes in self._announced.values():
+            newest = writes[0]
+            for write in writes:
+                assert write.answered > newest.sent, f"{newest.token} overtook {write.token}"
+                newest = max(newest, write, key=lambda one: one.sent)
 
     def read(self, client):
         """Return {key: value} as of one instant. Raises ConnectionRefusedError for an error."""

@@ -152,3 +152,33 @@ def test_subscribers_are_disconnected_if_withheld_messages_die_with_their_shard(
     live(world, world.scripts)
     assert listener.session.closed == is_closed
     assert listener.heard == ([2] if is_closed else [2, 1])
+
+
+PUBLISH = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) redis.call('PUBLISH', 'news', 1)"
+PUBLISHERS = {
+    "bundle": block(1),
+    "two phases": [("WATCH", A), *block(1)],
+    "batch": [("EVAL", PUBLISH, 2, A, B)],
+    "pipelined calls": [("EVAL", f"{PUBLISH} redis.call('DBSIZE')", 2, A, B)],
+}
+
+
+@pytest.mark.parametrize("path", PUBLISHERS)
+@pytest.mark.parametrize("fault", ["stops", "dies"])
+def test_an_answered_transaction_is_heard_first_although_its_shards_never_release_it(path, fault):
+    def publish(seed):
+        world = Logged(seed)
+        listeners = subscribers(world, world.workers)
+        client = Client(world.workers[0], 200)
+        for command in PUBLISHERS[path]:
+            client.send(*command)
+        while len(client.replies) < len(PUBLISHERS[path]):
+            world.clock.step()
+        for shard in world.shards[:2]:
+            shard.kill() if fault == "dies" else shard.stop(world.clock.now_us + 5_000_000)
+        world.announce()
+        Script(world, [[("PUBLISH", C, 2)]])
+        world.run_for(1_000_000)
+        assert [one.heard for one in listeners] == [[1, 2]] * len(listeners)
+
+    each_seed(8, publish)

@@ -10,6 +10,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
 from actors.ipc.contention cimport awaited_cell
+from actors.ipc.hold_board cimport hold_table, lift_hold
 from actors.ipc.page cimport atomic_load
 from actors.ipc.rounds cimport may_have_round
 from persistence.commit.journal cimport Entry
@@ -86,6 +87,8 @@ cdef int advance(Bundler bundler, Bundle bundle) except -1:
         release = encode(release_command(bundle.debts)) if bundle.debts else b""
         for shard, at in bundle.entries.items():
             bundler.batches.journal.end(at)
+            if likely(not bundle.is_lost):
+                lift_hold(hold_table(bundler.rounds, shard), bundle.label.id)
             if likely(bundle.dead is None) or shard not in bundle.dead:
                 send(bundler, bundle, shard, BUNDLE_RELEASE, release, len(release))
     if not bundle.awaited:

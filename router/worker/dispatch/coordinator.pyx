@@ -13,7 +13,9 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr, memset
 
+from actors.ipc.hold_board cimport hold_table, lift_hold
 from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
+from actors.ipc.rounds cimport Rounds
 from persistence.aof.log cimport PARTICIPANTS_MAX, PARTICIPANT_BITS
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.bundles cimport BundleHeader, SharedCommand
@@ -780,6 +782,7 @@ cdef class Coordination(MergedRequest):
         cdef Participant *participant
         cdef bint in_doubt = self.error is not None and self.may_have_written()
         cdef bint uncommitted = self.phase == PHASE_LOCK
+        cdef Rounds rounds = coordinator.bundler.rounds
         cdef uint64_t size = 0
         cdef int64_t now_ns = clock_ns(CLOCK_MONOTONIC)
         # Exclude the time spent behind other transactions, or a whole pipeline would look slow.
@@ -796,6 +799,8 @@ cdef class Coordination(MergedRequest):
             if uncommitted and participant.watches:
                 self.batches.host.unwatch(session, participant.shard)
             if participant.locked:
+                if self.writes and not in_doubt and rounds is not None:
+                    lift_hold(hold_table(rounds, participant.shard), self.label.id)
                 self.send(participant, RUN_RELEASE, release)
             if self.journaled:
                 self.batches.journal.end(participant.journal_at)

@@ -10,6 +10,7 @@ from libc.stdint cimport int32_t, uint16_t, uint32_t
 from libc.stdlib cimport strtoll
 from libc.string cimport memchr
 
+from actors.ipc.hold_board cimport hold_table, lift_hold
 from persistence.commit.journal cimport Journal
 from protocol.envelope cimport (
     RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
@@ -427,7 +428,12 @@ cdef class Transaction:
         self.is_released = True
         cdef CommandQueue release = add_command(
             None, table, RELEASE if self.debts is None else release_command(self.debts), 0)
+        cdef bint is_logged = self.number and self.debts is None
+        for participant in self.participants.values() if is_logged else ():
+            is_logged &= not participant.is_committing
         for shard, participant in self.participants.items():
+            if is_logged and self.dispatcher.sequencer is not None:
+                lift_hold(hold_table(self.dispatcher.sequencer, shard), self.id)
             if participant.used:
                 self.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
                     None, table, [b"SHARDIS.USED", participant.used], 0))

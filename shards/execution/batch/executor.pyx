@@ -25,6 +25,7 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.contention cimport Contention, contention_in
 from actors.ipc.mailbox cimport Link
+from actors.ipc.hold_board cimport hold_table, reset_holds
 from actors.ipc.rounds cimport Rounds
 from actors.ipc.unread cimport UnreadInput
 from protocol.bundles cimport is_bundle
@@ -148,6 +149,8 @@ cdef class Executor:
         cdef Contention *contention = contention_in(rounds.base, rounds.size) + shard
         memset(contention, 0, sizeof(Contention))
         self.bundles.contention = self.serving.table.contention = contention
+        self.serving.withheld.table = hold_table(rounds, shard)
+        reset_holds(self.serving.withheld.table)
         self.inbox.join(rounds, shard, self.epoch)
         delegates_of(self).join(rounds, shard)
         self.runner.timeline = rounds.timeline(self.runner.clock)

@@ -3,6 +3,7 @@
 cimport cython
 from libc.string cimport memcpy, memset
 
+from actors.ipc.hold_board cimport Posting, lift_hold, post_hold
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.counters cimport COUNTER_START
@@ -18,7 +19,8 @@ from shards.lane.channels cimport Member
 cdef class Hold:
     cdef uint32_t serial
     cdef int64_t began_ns, ended_ns
-    cdef dict entries           # member -> list of bytes
+    cdef Posting posting
+    cdef dict entries           # member -> list of bytes, which is empty if they were sent ahead
 
 
 cdef bytes take_from(Buffer *out, size_t offset):
@@ -29,14 +31,19 @@ cdef bytes take_from(Buffer *out, size_t offset):
 
 cdef int add_entries(Channels channels, Hold hold, uint32_t member, bytes entries) except -1:
     """The member must be due, as it is after these entries were taken from it."""
+    cdef Member *receiver = &channels.members[member]
+    cdef list kept = hold.entries.setdefault(member, [])
     cdef ForwardEntry marker
-    if member not in hold.entries:
-        hold.entries[member] = []
-        memset(&marker, 0, sizeof(marker))
-        marker.kind, marker.number = FORWARD_HOLD, hold.serial
-        marker.time_ns = (<const ForwardEntry *><const char *>entries).time_ns
-        buffer_append(&channels.members[member].out, &marker, sizeof(marker))
-    hold.entries[member].append(entries)
+    memset(&marker, 0, sizeof(marker))
+    marker.kind, marker.number, marker.channel = FORWARD_HOLD, hold.serial, sizeof(Posting)
+    marker.time_ns = (<const ForwardEntry *><const char *>entries).time_ns
+    if receiver.counter != NULL:
+        marker.message = <uint32_t>len(entries)
+    else:
+        kept.append(entries)
+    buffer_append(&receiver.out, &marker, sizeof(marker))
+    buffer_append(&receiver.out, &hold.posting, sizeof(Posting))
+    buffer_append(&receiver.out, <const char *>entries, marker.message)
     return 0
 
 
@@ -72,6 +79,7 @@ cdef class Withheld:
         self.serial += 1
         hold.serial, hold.entries = self.serial, {}
         hold.began_ns, hold.ended_ns = self.began_ns, clock_ns(CLOCK_MONOTONIC)
+        hold.posting = Posting(0, 0, -1) if self.table == NULL else post_hold(self.table, id)
         self.holds[id] = hold
         for i in range(self.offsets.used // sizeof(size_t)):
             if channels.members[i].out.used > offsets[i]:
@@ -83,8 +91,11 @@ cdef class Withheld:
         cdef uint32_t member
         if likely(hold is None):
             return 0
+        if self.table != NULL:
+            lift_hold(self.table, id)
         for member, entries in hold.entries.items():
-            self.channels.put([(member, b"".join(entries))])
+            if entries:
+                self.channels.put([(member, b"".join(entries))])
             self.channels._append(
                 &self.channels.members[member], FORWARD_LIFT, hold.serial, NULL, 0, NULL, 0)
         return 0
