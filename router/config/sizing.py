@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from actors.system.container import processors
+from actors.system.container import memory_bytes, processors
+from actors.system.footprint import process_bytes
 from protocol.settings.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
 
@@ -19,26 +20,38 @@ CPUS_PER_SPARE: Final = 10
 """One in this many CPUs is left for the kernel's network work, the replicator and the router."""
 WORKERS_PER_SHARD_MAX: Final = 7
 """The most workers that one shard benefits from. More would only send it smaller batches."""
+PROCESS_MEMORY_SHARE: Final = 1 / 3
+"""The default processes take at most this share of the memory, unless one of each is too much."""
+
+
+def affordable_cpus(memory: int, *, cluster: bool = False) -> int:
+    """Return how many CPUs the defaults may use, so that their processes fit in `memory` bytes."""
+
+    def fits(cpus: int) -> bool:
+        count = default_shards(cluster=cluster, cpus=cpus) + default_workers(cpus=cpus, auto=True)
+        return process_bytes(count) <= memory * PROCESS_MEMORY_SHARE
+
+    return next(filter(fits, range(processors(), 1, -1)), 1)
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
-    """Return the number of shards that makes full use of `cpus` CPUs (0 means all available).
+    """Return the number of shards that makes full use of `cpus` CPUs (0 means all affordable).
 
     That is about one shard per three CPUs, which leaves the rest for workers. With `cluster`, it is
     one per CPU, because clients then connect to the shards directly. `shards auto` never chooses
     more.
     """
-    cpus = cpus or processors()
+    cpus = cpus or affordable_cpus(memory_bytes(), cluster=cluster)
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
 
 
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
-    """Return the default number of I/O workers for `cpus` CPUs (0 means all available).
+    """Return the default number of I/O workers for `cpus` CPUs (0 means all affordable).
 
     That is about one for each CPU that the shards leave free. Pass `auto` for `shards auto`, where
     the server may run just one shard and so has room for more workers.
     """
-    cpus = cpus or processors()
+    cpus = cpus or affordable_cpus(memory_bytes())
     # The extra workers must exist from the start, because open connections cannot move to a worker
     # that is added later.
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0
@@ -56,14 +69,37 @@ def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True)
     there, or 0 if none. `auto` says whether the directory is in `shards auto` mode.
     """
     auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
+    cluster = has_shard_ports(config.values)
+    cpus = affordable_cpus(_memory_of(config), cluster=cluster)
     if not has_explicit_shards(config):
-        first = 1 if auto else default_shards(cluster=has_shard_ports(config.values))
+        first = 1 if auto else default_shards(cluster=cluster, cpus=cpus)
         config.derive("shards", stored_shards or first)
     if is_cluster_node(config.values):
         config.derive("databases", 1)
     if not config.requested("io-workers"):
-        config.derive("io-workers", default_workers(auto=auto))
+        workers = default_workers(cpus=cpus, auto=auto)
+        budget = _memory_of(config) * PROCESS_MEMORY_SHARE
+        while workers > 1 and process_bytes(workers + config["shards"]) > budget:
+            workers -= 1  # a fixed shard count takes its part first
+        config.derive("io-workers", workers)
     resolve_scheduling(config)
+
+
+def _memory_of(config: Config) -> int:
+    return min(memory_bytes(), int(config["memory-limit"]) or memory_bytes())
+
+
+def memory_cap_notice(config: Config) -> str:
+    """Say that the default counts are lower than the CPUs allow, or return "" if they are not."""
+    memory = _memory_of(config)
+    cpus = affordable_cpus(memory, cluster=has_shard_ports(config.values))
+    if cpus == processors() or (has_explicit_shards(config) and config.requested("io-workers")):
+        return ""
+    return (
+        f"The default io-workers and shards are sized for {cpus} of {processors()} CPUs, so that "
+        f"the processes take at most a third of the {memory >> 20} MB of memory where they can. "
+        "To use more CPUs, add memory or set those directives."
+    )
 
 
 def resolve_scheduling(config: Config) -> None:

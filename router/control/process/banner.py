@@ -15,6 +15,7 @@ from router.common.listeners import describe
 from router.common.log import logger
 from router.common.system import LOGGED_ELSEWHERE, warnings
 from router.config import Config
+from router.config.sizing import memory_cap_notice
 
 LOGO: Final = r"""
          __
@@ -50,6 +51,8 @@ def log_startup(config: Config) -> None:
     for name, problem in warnings(config.values):
         if name not in LOGGED_ELSEWHERE:
             logger.warning("WARNING %s (ignore-warnings %s)", problem, name)
+    if notice := memory_cap_notice(config):
+        logger.info("%s", notice)
     for name in config.accepted:
         logger.warning("%s is accepted, but has no effect in this version", name)
 
