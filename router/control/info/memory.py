@@ -6,6 +6,7 @@ import time
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
+from actors.ipc.pressure import PRESSURE, Holder, Level
 from actors.system.container import memory_bytes
 from actors.system.process_stats import own_process_stats
 from protocol.settings.transit import transit_budget
@@ -79,6 +80,21 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("mem_in_transit", total(figures.shards, "transit_bytes")),
         ("mem_transit_budget", transit_budget(config.values)),
         ("mem_pubsub", pubsub),
+        *pressure(),
+    ]
+
+
+def pressure() -> Fields:
+    """Return the level of memory pressure, and what each kind of holder has and has lost."""
+    level = Level(PRESSURE.poll())
+    return [
+        ("mem_free", max(PRESSURE.free_bytes, 0)),
+        ("mem_pressure_level", int(level)),
+        ("mem_pressure", level.name.lower()),
+        ("mem_refusing_writes", int(PRESSURE.is_refusing)),
+        ("mem_keys_exceed_limit", int(PRESSURE.keys_exceed_limit)),
+        *((f"mem_held_{one.name.lower()}", PRESSURE.held_bytes(one)) for one in Holder),
+        *((f"mem_drops_{one.name.lower()}", PRESSURE.drops(one)) for one in Holder),
     ]
 
 
