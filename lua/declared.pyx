@@ -1,7 +1,8 @@
 """See declared.pxd."""
 
+from actors.ipc.pressure import PRESSURE
 from lua.flags import ScriptFlags
-from protocol.errors import OUT_OF_MEMORY, CommandError
+from protocol.errors import CommandError
 
 from libc.stdint cimport uint32_t
 
@@ -21,7 +22,7 @@ cdef uint32_t flags_of_run(uint32_t declared, bint read_only, bint on_cluster, b
     cdef uint32_t flags = SCRIPT_ALLOW_OOM      # as in Redis, memory is only checked here
     # The first three are told before anything else is looked at, as of other commands.
     if is_full and not declared & (NO_WRITES | ALLOW_OOM):
-        raise CommandError(OUT_OF_MEMORY)
+        raise CommandError(PRESSURE.oom_error)
     if refused_writes is not None and not declared & NO_WRITES:
         raise CommandError(refused_writes)
     if refused_data is not None and not declared & ALLOW_STALE:

@@ -4,9 +4,10 @@ import hashlib
 import logging
 import secrets
 
+from actors.ipc.pressure import PRESSURE
 from lua.flags import ScriptFlags
 from protocol.commands import F
-from protocol.errors import OUT_OF_MEMORY, CommandError
+from protocol.errors import CONTAINER_FULL, OUT_OF_MEMORY, CommandError
 from protocol.version import REPORTED, VALKEY_VERSION, version_number
 from sessions.acl.accounts import sort_denial
 
@@ -111,7 +112,7 @@ cdef uint64_t STACK_MARK = 0x9E3779B97F4A7C15
 cdef int64_t LOAD_NS_MAX = 500_000_000          # of a library's code, in processor time
 cdef double INTEGER_MAX = 4611686018427387904.0     # half of the int64 range
 
-cdef bytes NO_MEMORY = b"-" + OUT_OF_MEMORY
+cdef bytes NO_MEMORY = b"-" + OUT_OF_MEMORY, NO_CONTAINER_MEMORY = b"-" + CONTAINER_FULL
 cdef bytes TIME_ADVICE = (
     b" To let it finish, raise the limit with CONFIG SET, or send SCRIPT NO-LIMIT ON first.")
 cdef bytes VALKEY = VALKEY_VERSION.encode()
@@ -1289,7 +1290,8 @@ cdef class Caller:
     cdef bint lacks_memory(self, Machine *machine, uint32_t flags) noexcept:
         if not flags & FLAG_DENYOOM or machine.flags & (SCRIPT_WROTE | SCRIPT_ALLOW_OOM):
             return False
-        machine.refusal = PyBytes_AS_STRING(NO_MEMORY)
+        machine.refusal = PyBytes_AS_STRING(
+            NO_CONTAINER_MEMORY if PRESSURE.is_refusing else NO_MEMORY)
         return True
 
 

@@ -10,12 +10,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from actors.ipc.page import SharedPage
-from actors.system import container
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder
 from actors.system.process_stats import resident_bytes
 from protocol.settings.replica_mode import enforced_maxmemory
 
-STEP_BYTES_MIN: Final = 2 << 20
-"""The growth between two readings of the free memory. A script with less is never stopped."""
 MARGIN_BYTES: Final = 16 << 20
 """What a script can allocate between two checks."""
 OVERRUN_BYTES_MIN: Final = 64 << 20
@@ -44,12 +42,12 @@ class MemoryWatch:
     ) -> None:
         self._page, self._settings, self._pids, self._release = page, settings, pids, release
         self._base = 0
-        self._read_at = 0  # the growth at which to read the free memory again
+        self._read_at = 0  # the growth at the last reading of the free memory
         self._allowed: int | None = None
 
     def begin(self, *, is_limited: bool) -> None:
         """Start measuring. `is_limited` means that script-time-limit applies to the script."""
-        self._base, self._read_at, self._allowed = self._resident(), STEP_BYTES_MIN, None
+        self._base, self._read_at, self._allowed = self._resident(), 0, None
         if is_limited and (maximum := enforced_maxmemory(self._settings)):
             room = max(maximum - self._page.total("limited_memory"), 0)
             self._allowed = room + max(int(maximum * OVERRUN_SHARE), OVERRUN_BYTES_MIN)
@@ -58,18 +56,22 @@ class MemoryWatch:
         """Return why the script must be stopped now, or None. O(processes)"""
         reason = self._reason(self._resident() - self._base)
         if reason is not None:
+            PRESSURE.report(Holder.SCRIPTS, 0)
             self._release()
         return reason
 
     def _reason(self, growth: int) -> bytes | None:
         if self._allowed is not None and growth > self._allowed:
             return PAST_MAXMEMORY
-        if growth < self._read_at:
+        if growth < STEP_BYTES:
             return None
+        if growth >= self._read_at * 9 // 8:
+            self._read_at = growth
+            PRESSURE.read()
+        PRESSURE.report(Holder.SCRIPTS, growth)
         # Tables and buffers grow by doubling, and a commit copies the script's AOF records.
-        spare = container.spare_memory() - min(growth, MARGIN_BYTES) - growth // 2
-        self._read_at = growth + max(spare // 8, STEP_BYTES_MIN)
-        return NO_MEMORY if spare < 0 else None
+        upcoming = min(growth, MARGIN_BYTES) + growth // 2
+        return NO_MEMORY if PRESSURE.claim_drop(Holder.SCRIPTS, upcoming) else None
 
     def _resident(self) -> int:
         return sum(map(resident_bytes, self._pids()))

@@ -44,6 +44,7 @@ UNCONFIRMED = b"NOREPLICAS No replica is confirming writes, which min-sync-repli
 STUCK = b"STUCK "  # followed by the cause; unlike LOADING, sentinels take it to mean down
 UNBLOCKED = b"UNBLOCKED client unblocked via CLIENT UNBLOCK"
 OUT_OF_MEMORY = b"OOM command not allowed when used memory > 'maxmemory'."
+CONTAINER_FULL = b"OOM command not allowed when the server's container is nearly out of memory."
 MISCONF_AOF = b"MISCONF Errors writing to the AOF file: "
 LOADING = b"LOADING Redis is loading the dataset in memory"
 BUSY = b"BUSY Redis is busy running a script. You can only call %b KILL or SHUTDOWN NOSAVE."

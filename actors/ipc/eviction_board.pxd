@@ -16,6 +16,7 @@ cdef struct Offer:
     uint64_t threshold  # eviction score that its next victims reach
     double turnover     # fair-queueing clock: each eviction adds 1 / (its evictable keys)
     double finish       # the turnover after its next few evictions
+    uint64_t bytes      # of the keys that it may evict
 
 cdef class EvictionBoard:
     cdef char *base     # owned mapping: the version, then one cache line per shard

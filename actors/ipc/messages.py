@@ -547,9 +547,14 @@ class AbandonIndex(Op[Literal["abandon-index"]]):
     # FT.CREATE, the fields to give up ([] means all), and `Index.built_fields`
     builds: list[tuple[list[bytes], list[bytes], int | None]]
     maxmemory: int
+    needed: int  # the free bytes per shard at which to try again; 0 if maxmemory was the limit
 
 
-ToChild = _Common | _Worker | WorkerTask | _Shard | AbandonIndex
+class ResumeIndexes(Op[Literal["resume-indexes"]]):
+    pass
+
+
+ToChild = _Common | _Worker | WorkerTask | _Shard | AbandonIndex | ResumeIndexes
 
 # To the router (router/control/requests.py)
 

@@ -29,6 +29,7 @@ from typing import Final, NamedTuple
 
 from actors.ipc.vitals import PROCESSES, Vitals, shared_words
 from actors.system import container, footprint
+from protocol.errors import CONTAINER_FULL, OUT_OF_MEMORY
 
 
 class Level(IntEnum):
@@ -76,6 +77,8 @@ DROP_PAUSE_MS: Final = 250
 STALL_SECONDS: Final = 3.0
 """A socket's buffers can hide a steady reader's progress for seconds."""
 URGENT_STALL_SECONDS: Final = 0.5
+SUSPENSION_MS_MAX: Final = 30_000
+"""A longer shortage is how the server was sized, and work must go on."""
 
 (
     _LEVEL,
@@ -91,8 +94,10 @@ URGENT_STALL_SECONDS: Final = 0.5
     _KEYS_EXCEED,
     _DROPPED_MS,
     _FREE_AT_DROP,
+    _AMPLE_MS,
+    _MAY_DROP,
     _FIELDS,
-) = range(14)
+) = range(16)
 _HELD, _STALLED, _REPORTED_MS, _REPORT_FIELDS = range(4)
 
 
@@ -132,6 +137,26 @@ class Pressure:
     def is_refusing(self) -> bool:
         """Whether to answer -OOM. A neighbour that fills the machine does not cause that."""
         return bool(self.state[_REFUSING])
+
+    @property
+    def oom_error(self) -> bytes:
+        """The error for a command that is refused for lack of memory, with the true cause."""
+        return CONTAINER_FULL if self.state[_REFUSING] else OUT_OF_MEMORY
+
+    @property
+    def suspends_work(self) -> bool:
+        """Whether optional work should wait, because a passing shortage has another cause."""
+        state = self.state
+        if not self.poll() or self._vitals.clock() - state[_AMPLE_MS] > SUSPENSION_MS_MAX:
+            return False
+        others = tuple(holder for holder in Holder if holder != Holder.INDEX_BUILDS)
+        return sum(size for size, _ in self._sizes(_HELD, others)) >= state[_UNIT]
+
+    @property
+    def seconds_to_reading(self) -> float:
+        """When a process that may be growing should poll again."""
+        due_ms = self.state[_DUE_MS] - self._vitals.clock() if self._is_started else READING_MS_MAX
+        return max(due_ms, READING_MS_MIN) / 1000
 
     @property
     def measured_level(self) -> Level:
@@ -186,7 +211,10 @@ class Pressure:
         measured = _level_of(reading.free, unit, state[_READ_LEVEL])
         keys_exceed = 0 < container.STATED.size < self._key_bytes()
         highest = Level.HOLD_BACK if keys_exceed else Level.DROP
-        level = min(measured, Level.GIVE_BACK if state[_IS_OFF] else highest)
+        highest = Level.GIVE_BACK if state[_IS_OFF] else highest
+        level, state[_MAY_DROP] = min(measured, highest), highest == Level.DROP
+        if not level:
+            state[_AMPLE_MS] = self._vitals.clock()
         own = _level_of(reading.own_free, unit, Level.REFUSE * state[_REFUSING])
         state[_FREE], state[_LIMIT], state[_UNIT] = reading.free, reading.limit, unit
         state[_READ_LEVEL], state[_KEYS_EXCEED] = measured, keys_exceed
@@ -217,15 +245,19 @@ class Pressure:
             self._reports[at + _REPORTED_MS] = self._vitals.clock()
         return self.poll()
 
-    def claim_drop(self, holder: Holder) -> Drop | None:
+    def claim_drop(self, holder: Holder, upcoming: int = 0) -> Drop | None:
         """Return what this process must drop now, if its holders of this kind are next.
 
         The caller must then do so, and log it. Other holders get a moment to see the effect.
+        `upcoming` is how much they may allocate before they can ask again.
         """
         state = self.state
-        if state[_LEVEL] < Level.REFUSE:
+        level, unit = state[_LEVEL], state[_UNIT]
+        if upcoming and state[_MAY_DROP]:
+            level = max(level, _level_of(state[_FREE] - upcoming, unit, Level.AMPLE))
+        if level < Level.REFUSE:
             return None
-        now, unit = self._vitals.clock(), state[_UNIT]
+        now = self._vitals.clock()
         is_worse = state[_FREE] < state[_FREE_AT_DROP] - unit // 2
         if now < state[_DROPPED_MS] + DROP_PAUSE_MS and not is_worse:
             return None
@@ -234,7 +266,7 @@ class Pressure:
         is_stalled = stalled >= unit // 2
         if not is_stalled:
             held, at = max(self._sizes(_HELD), default=(0, 0))
-            if state[_LEVEL] < Level.DROP or held < unit:
+            if level < Level.DROP or held < unit:
                 return None
         if (process := self._own_process()) is None or at != _offset(process, holder):
             return None

@@ -189,8 +189,8 @@ def memory(machine: Machine, settings: Settings) -> str | None:
         )
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (
-            "maxmemory is not set, and the kernel will kill a process if the memory limit of "
-            f"{available >> 20} MB is exceeded. {advice}"
+            "maxmemory is not set, so no key is evicted, and writes fail when the memory limit of "
+            f"{available >> 20} MB is near. {advice}"
         )
     return ""
 

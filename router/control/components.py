@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from router.control.settings import RouterSettings
     from router.control.shape.placement import Placement
     from router.control.shape.reshaper import Reshaper
+    from router.control.stats.memory_monitor import MemoryMonitor
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
     from router.control.supervisor.supervisor import Supervisor
@@ -68,6 +69,7 @@ class Components:
     scheduler: Scheduler
     fanout: Fanout
     stats: ServerStats
+    memory: MemoryMonitor
     configurator: Configurator
     acl: Acl
     users: UserChanges

@@ -79,6 +79,7 @@ class Requests:
                     workers = [one for one in supervisor.workers if one.ready and not one.is_stuck]
                     supervisor.notify(workers[:1], {"op": "idle-indexes"})
             case "abandon-index":
+                parts.memory.await_room_for_indexes(message["needed"] * len(supervisor.shards))
                 return supervisor.ask(supervisor.shards, message)
             case "libraries":
                 return libraries_beside(supervisor, child)

@@ -1,7 +1,8 @@
 """The checks before a command runs: AUTH, ACLs, redirection, pauses and the state of the server."""
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import F
-from protocol.errors import BUSY, LOADING, OUT_OF_MEMORY, STUCK, UNCONFIRMED
+from protocol.errors import BUSY, LOADING, STUCK, UNCONFIRMED
 from sessions.acl.accounts import sort_denial
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -247,7 +248,7 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
             return postpone(session)
         if declared & FLAG_DENYOOM and dispatcher.memory_full():
             dispatcher.finish(session)
-            session._refuse(spec.id, OUT_OF_MEMORY)
+            session._refuse(spec.id, PRESSURE.oom_error)
             return REFUSED
         flags |= declared & FLAG_WRITE
     if unlikely(session.attention & ATTENTION_REFUSE):

@@ -1,7 +1,7 @@
 """MULTI, EXEC and WATCH, up to the point where the dispatcher takes over."""
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import F
-from protocol.errors import OUT_OF_MEMORY
 from protocol.version import REPORTED
 
 from libc.stdint cimport int32_t, uint32_t
@@ -34,9 +34,9 @@ cdef int queue_command(Session session, const CommandSpec *spec, const char *raw
         session.waiting.rechecks = True     # AUTH or HELLO: later commands run as another user
     if unlikely(spec.flags & FLAG_NO_MULTI):
         session._refuse(spec.id, NOT_INSIDE_MULTI)
-    elif unlikely(session.dispatcher.memory_maximum) and session.dispatcher.memory_full() and (
+    elif unlikely(session.dispatcher.memory_full()) and (
             spec.flags & FLAG_DENYOOM or not REPORTED.has_74):   # before 7.4, any command
-        session._refuse(spec.id, OUT_OF_MEMORY)
+        session._refuse(spec.id, PRESSURE.oom_error)
     elif likely(session.dispatcher.queue(session, spec, raw, length) == TAKEN):
         session.reply_here(b"+QUEUED\r\n", 9)
     return 0
@@ -77,7 +77,7 @@ cdef int run_exec(Session session, const CommandSpec *spec, const char *raw) exc
         session._fail(spec.id, EXEC_ABORTED)
         return TAKEN
     if session.waiting.flags & FLAG_DENYOOM and session.dispatcher.memory_full():
-        session._refuse(spec.id, OUT_OF_MEMORY)
+        session._refuse(spec.id, PRESSURE.oom_error)
         return TAKEN
     if unlikely(noted):
         session.dispatcher.feed.retract()

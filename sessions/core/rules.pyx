@@ -74,6 +74,8 @@ cdef class ClientRules:
         self.memory_maximum = maximum
 
     cdef bint memory_full(self) except -1:
+        if self.level[1] and self.page is not None:     # the replicator never refuses its stream
+            return True
         return self.memory_maximum != 0 and page_memory_full(self.page, self.memory_maximum)
 
     cdef int note_client_bytes(self, int64_t more) noexcept:

@@ -8,6 +8,7 @@ import logging
 import time
 
 from actors.ipc.boot import Boot
+from actors.ipc.pressure import PRESSURE
 from actors.ipc.zmtp import trim_links
 from sessions.stats.slowlog import Monitor
 from shards.commands.stream_claims import wake_claimers
@@ -34,6 +35,7 @@ REINDEXING_COST = 32
 
 While indexing lags, the time budget for field expiry is divided by this.
 """
+IDLE_WATCH_SECONDS = 0.1
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
 GARBAGE_SHARE = 1 / 2000
@@ -93,6 +95,7 @@ class Cron:
         self._cron()
         self._keep_memory_limit()
         self.reclaimer.check()
+        self._watch_pressure()
 
     def set_client_pause(self, mode: str, until: float) -> None:
         """Apply CLIENT PAUSE on this shard: expire no keys until the monotonic time `until`.
@@ -211,6 +214,16 @@ class Cron:
             self.limited_bytes = used
             pause = near if is_filling else 0.1
             self.eviction = self.loop.call_later(pause, self._keep_memory_limit)
+
+    def _watch_pressure(self, changes_before: int = 0) -> None:
+        """Keep the reading of free memory current while the keys change, since they may grow."""
+        changes, pause = self.keyspace.changes, IDLE_WATCH_SECONDS
+        if changes != changes_before:
+            PRESSURE.poll()
+            pause = min(PRESSURE.seconds_to_reading, pause)
+        if PRESSURE.level:
+            self.reclaimer.hurry()
+        self.loop.call_later(pause, self._watch_pressure, changes)
 
     def is_frozen(self) -> bool:
         """Whether a pause, or a transaction that has locked the whole shard, forbids any change."""

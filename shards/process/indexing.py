@@ -107,6 +107,11 @@ class Indexing:
             self._catalog.abandon(message)
             await Pace(SHARE).finish(self._catalog.follower.disposal.step)
 
+    def resume(self) -> None:
+        """Start the builds that were given up over, now that there is memory for them."""
+        if self._catalog is not None:
+            self._catalog.resume_builds(has_room=True)
+
     def _wake(self) -> None:
         """Schedule background indexing, and tell the I/O workers which indexes are being built.
 
@@ -149,7 +154,8 @@ class Indexing:
         self._pace.end()
         self._is_due = has_more
         if has_more:
-            self._timer = self._loop.call_later(self._pace.pause_seconds, self._run, True)
+            pause = FROZEN_RETRY_SECONDS if catalog.is_suspended() else self._pace.pause_seconds
+            self._timer = self._loop.call_later(pause, self._run, True)
         elif catalog.first_builds.unrecorded():
             self._timer = self._loop.call_later(FROZEN_RETRY_SECONDS, self._run)
         elif (expiry_ms := catalog.next_work_ms) is not None:

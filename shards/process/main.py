@@ -403,6 +403,8 @@ class ShardProcess:
                 return True
             case "load-scripts":  # SCRIPT LOAD or FLUSH, shared across a sentinel group
                 return self._load_scripts(message["texts"], flush=message["flush"])
+            case "resume-indexes":
+                self.indexing.resume()
             case "abandon-index":
                 return self.indexing.abandon(message)
             case "purge":

@@ -6,6 +6,9 @@
 
 Step 2 looks at the growth since the last sweep, because some slack can never be released, such as
 the interpreter's memory and partly used pages.
+
+While memory is short (actors/ipc/pressure), these steps follow each other without their usual
+delays, and take the whole background budget.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
+from actors.ipc.pressure import PRESSURE
 from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
-from shards.lane.pace import Pace
+from shards.lane.pace import BUDGET, SHARE, Pace
 from shards.memory.heap import HeapSweep
 from shards.migration.compaction import Compactor
 
@@ -40,6 +44,9 @@ It also ends when the gaps are at most WASTE_SHARE_MIN of the data.
 """
 CPU_SHARE_MAX: Final = 0.05
 """The next defragmentation waits until the last one has averaged this share of a core."""
+URGENT_SLACK_SHARE_MIN: Final = 1 / 128
+URGENT_CPU_SHARE_MAX: Final = 0.25
+"""These replace SLACK_SHARE_MIN and CPU_SHARE_MAX while memory is short."""
 
 
 class Reclaimer:
@@ -60,34 +67,41 @@ class Reclaimer:
         self.baseline = self.initial  # the least slack since the last sweep
         self.checks = 0  # consecutive checks that found excess slack
         self.needs_defrag = False  # slack has grown since the last defragmentation
-        self.defrag_at = 0.0  # the earliest time for the next defragmentation
+        self.defrag_began = self.defrag_seconds = 0.0  # the last one's start and CPU time
         self.pace = Pace()
+        self._timer: asyncio.TimerHandle | None = None  # of the next check
+
+    def hurry(self) -> None:
+        """Check now, unless the work has already begun."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self.check()
 
     def check(self) -> None:
         """Start returning unused heap memory to the operating system, if enough has built up.
 
         Schedules the next check itself.
         """
-        now, slack = time.monotonic(), self._slack()
+        now, slack, self._timer = time.monotonic(), self._slack(), None
         self.baseline = min(self.baseline, slack)
         self.checks = self.checks + 1 if self._is_excess(slack - self.baseline) else 0
-        self.needs_defrag |= self.checks >= CHECKS_MIN
+        has_grown = self.checks >= (1 if PRESSURE.level else CHECKS_MIN)
+        self.needs_defrag |= has_grown
         is_retry_due = now >= self.retry_at or self._may_defrag()
-        is_due = self.checks >= CHECKS_MIN or (
-            is_retry_due and self._is_excess(slack - self.initial)
-        )
+        is_due = has_grown or (is_retry_due and self._is_excess(slack - self.initial))
         if is_due and not (self.keyspace.lazyfree_pending or self.compactor.is_running):
             self.checks = 0
             self.retry_at = now + RETRY_SECONDS
             self._run(self._reclaim())
         else:
-            self.loop.call_later(CHECK_SECONDS, self.check)
+            self._timer = self.loop.call_later(CHECK_SECONDS, self.check)
 
     def _run(self, steps: Iterator[bool]) -> None:
+        self.pace.share = BUDGET if PRESSURE.level else SHARE
         if not self.compactor.is_running and self.pace.run(lambda: next(steps, False)):
             self.loop.call_later(self.pace.pause_seconds, self._run, steps)
         else:
-            self.loop.call_later(CHECK_SECONDS, self.check)
+            self._timer = self.loop.call_later(CHECK_SECONDS, self.check)
 
     def _reclaim(self) -> Iterator[bool]:
         used = self.keyspace.used_memory
@@ -109,13 +123,16 @@ class Reclaimer:
             if is_done or (number > PASSES_MIN and defrag.wasted > wasted * (1 - PROGRESS_MIN)):
                 break
             wasted = defrag.wasted
-        self.defrag_at = started + (self.pace.cpu_seconds - cpu_before) / CPU_SHARE_MAX
+        self.defrag_began, self.defrag_seconds = started, self.pace.cpu_seconds - cpu_before
         # Writes may have opened gaps as fast as the passes closed them.
         was_busy = keyspace.changes - changes > keyspace.total_size * WASTE_SHARE_MIN
         self.needs_defrag = (was_busy and not is_done) or defrag.pinned > keyspace.total_size // 2
 
     def _may_defrag(self) -> bool:
-        return self.needs_defrag and time.monotonic() >= self.defrag_at
+        share = URGENT_CPU_SHARE_MAX if PRESSURE.level else CPU_SHARE_MAX
+        rested = time.monotonic() - self.defrag_began
+        return self.needs_defrag and rested * share >= self.defrag_seconds
 
     def _is_excess(self, slack: int) -> bool:
-        return slack > max(SLACK_BYTES_MIN, self.keyspace.used_memory * SLACK_SHARE_MIN)
+        share = URGENT_SLACK_SHARE_MIN if PRESSURE.level else SLACK_SHARE_MIN
+        return slack > max(SLACK_BYTES_MIN, self.keyspace.used_memory * share)

@@ -11,6 +11,7 @@ from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.page import SharedPage
 from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.keyspace import Keyspace
+from tests.support.patience import until
 
 MIB = 1 << 20
 VALUE = b"v" * 1000
@@ -184,3 +185,23 @@ def test_a_shard_with_a_few_large_victims_among_lasting_keys_is_trusted_with_an_
         shards.write(0, b"long:%d" % number, expire_ms=START_MS + 10**9)
     assert shards.limits[0].evictor.evicted == 0
     shards.settle()
+
+
+@pytest.mark.parametrize("small", [0, 60, 5000])
+@pytest.mark.parametrize("large", [0, 3])
+def test_every_shard_knows_how_much_the_others_can_evict(small, large):
+    """A sample would miss the large keys among thousands, and a count the lasting ones' size."""
+    shards = Shards(2, b"volatile-lru", 64 * MIB)
+    for number in range(8):
+        shards.write(1, b"lasting:%d" % number, bytes(MIB))
+    for number in range(small + large):
+        value = bytes(MIB) if number >= small else b"v"
+        shards.write(1, b"{tag}%d" % number if number % 2 else b"%d" % number, value, START_MS * 2)
+
+    def is_known():
+        for limit in reversed(shards.limits):
+            limit.keep()
+        evictable = (limit.room_after_eviction() - limit.room() for limit in shards.limits)
+        return all(large * MIB <= one < (large + 1) * MIB for one in evictable)
+
+    until(is_known)

@@ -37,5 +37,4 @@ def simulated_time(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def simulated_memory(monkeypatch):
-    monkeypatch.setattr(limits, "reserved_memory", lambda: 1 << 30)
     monkeypatch.setattr(limits, "spare_memory", lambda: 8 << 30)

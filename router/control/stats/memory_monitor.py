@@ -1,4 +1,7 @@
-"""Keeps the reading of free memory (actors/ipc/pressure) current, and logs each level once."""
+"""The router's part in memory pressure (actors/ipc/pressure).
+
+It keeps the reading current, logs each level once, and restarts the work that was given up.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from actors.ipc.vitals import ROUTER, shared_words
 from actors.system.container import STATED
 from actors.system.footprint import DASHBOARD_BYTES
 from router.config import Config
-from router.control.supervisor.plan import Plan
+from router.control.supervisor.supervisor import Supervisor
 
 TICK_SECONDS: Final = 0.1
 CALM_SECONDS: Final = 10.0
@@ -33,8 +36,11 @@ logger = logging.getLogger("shardis")
 class MemoryMonitor:
     """Create it before the first fork."""
 
-    def __init__(self, config: Config, plan: Plan, resident: ResidentMemory) -> None:
-        self._config, self._resident = config, resident
+    def __init__(self, config: Config, supervisor: Supervisor, resident: ResidentMemory) -> None:
+        self._config, self._supervisor, self._resident = config, supervisor, resident
+        plan = supervisor.plan
+        self._index_bytes = 0  # what the abandoned index builds need; 0 if there are none
+        self._retried_bytes = 0  # the same for their last attempt
         self._key_bytes = partial(plan.page.total, "limited_memory")
         self._unlisted = shared_words(1)  # the memory of the dashboard, which has no vitals
         self._logged = Level.AMPLE
@@ -57,7 +63,20 @@ class MemoryMonitor:
             self._resident.refresh()
             PRESSURE.poll()
             self._log(PRESSURE.take_peak(), time.monotonic())
+            self._resume_indexes()
             await asyncio.sleep(TICK_SECONDS)
+
+    def await_room_for_indexes(self, size: int) -> None:
+        """Restart the abandoned index builds once `size` bytes are free. 0 changes nothing."""
+        if size:  # an estimate that has proved too low must not cause one attempt after another
+            self._index_bytes = max(size, self._index_bytes, self._retried_bytes * 2)
+
+    def _resume_indexes(self) -> None:
+        if 0 < self._index_bytes <= PRESSURE.room_until(Level.HOLD_BACK):
+            self._retried_bytes, self._index_bytes = self._index_bytes, 0
+            logger.info("Memory has become free: restarting the abandoned search index builds")
+            ready = [shard for shard in self._supervisor.shards if shard.ready]
+            self._supervisor.notify(ready, {"op": "resume-indexes"})
 
     def _log(self, peak: Level, now: float) -> None:
         if PRESSURE.keys_exceed_limit and not self._has_logged_keys:

@@ -13,10 +13,11 @@ clients. A session is resumed only from a reply or from the event loop, never fr
 """
 
 from collections import deque
+from actors.ipc.pressure import PRESSURE
 from contextlib import suppress
 
 from protocol.commands import F
-from protocol.errors import OUT_OF_MEMORY, UNBLOCKED, CommandError
+from protocol.errors import UNBLOCKED, CommandError
 from router.worker.blocking.attempts import attempt
 from router.worker.blocking.fences import Fences
 from router.worker.blocking.timeouts import Timeouts
@@ -142,7 +143,7 @@ cdef class Wait(Request):
             self.check_acl()
             if (self.has_blocked and self.dispatcher.table.specs[self.command.id].flags
                     & FLAG_DENYOOM and self.dispatcher.memory_full()):
-                raise CommandError(OUT_OF_MEMORY)
+                raise CommandError(PRESSURE.oom_error)
             options = None if self.queued_ns else self.options()
             if not self.is_parsed or self.has_open_slot() or (
                     options is not None and options not in blocked.valid_options):

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import Command, F, Place, is_reversible
-from protocol.errors import LOADING, OUT_OF_MEMORY, OVERSIZE_REPLY, CommandError
+from protocol.errors import LOADING, OVERSIZE_REPLY, CommandError
 from protocol.instants import time_reply
 from protocol.strategies import Local
 from router.worker.calls.fiber import run_in_fiber, running_ns, wait
@@ -138,7 +139,7 @@ class Block:
         needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:
             if needs_memory:
-                raise Rejected(ABORTED + OUT_OF_MEMORY)
+                raise Rejected(ABORTED + PRESSURE.oom_error)
         elif needs_memory or self._has_scripts:
             # If memory fills up later, restart the EXEC instead of failing halfway.
             self._shards.retry_on_oom()

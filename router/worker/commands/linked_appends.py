@@ -17,8 +17,8 @@ from functools import partial
 from itertools import compress, groupby
 from typing import Final
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import Command, F
-from protocol.errors import OUT_OF_MEMORY
 from protocol.strategies import Exchange
 from router.worker.commands.multi_shard import run_rounds
 from router.worker.dispatch.appends import peek_appends, skip_appends
@@ -213,7 +213,7 @@ class LinkedAppends:
                 self._range_bytes = max(self._range_bytes // 4, *map(len, replies))
             return replies
         if F.DENYOOM in command.flags and shards.dispatcher.is_full:
-            raise Rejected(OUT_OF_MEMORY)
+            raise Rejected(PRESSURE.oom_error)
         if command.name in KINDS:
             return await _change_rules(shards, calls)
         is_refresh = [command.name in REFRESHES for command, _ in calls]

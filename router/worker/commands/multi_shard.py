@@ -9,8 +9,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import Command, F, Place
-from protocol.errors import OUT_OF_MEMORY, CommandError
+from protocol.errors import CommandError
 from protocol.merges import merge_fan_out
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
@@ -36,7 +37,7 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
     """Run a command in a transaction of its own. Raises CommandError, ShardLost."""
     shards.act_for(command)
     if F.DENYOOM in command.flags and shards.dispatcher.is_full:
-        raise Rejected(OUT_OF_MEMORY)
+        raise Rejected(PRESSURE.oom_error)
     if command.name in TAKE_OWN_LOCKS:
         return await run_command(shards, command, args)
     keys = shards.keys(command, args)
@@ -45,7 +46,7 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
 
     async def attempt() -> bytes:
         if F.DENYOOM in command.flags:
-            shards.transaction.oom_error = partial(Rejected, OUT_OF_MEMORY)
+            shards.transaction.oom_error = partial(Rejected, PRESSURE.oom_error)
         if keys and needs.mode == EXCLUSIVE:  # a SORT whose keys keep changing
             shards.transaction.begin_undo()
         reply = await run_command(shards, command, args)

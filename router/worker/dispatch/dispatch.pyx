@@ -10,8 +10,8 @@ Invariants, and where they are kept:
 - Messages from a dead shard process are ignored: the epoch (receiving).
 """
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import F
-from protocol.errors import OUT_OF_MEMORY
 from sessions.push.subscriptions import subscribe_message
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -186,7 +186,7 @@ cdef class WorkerDispatcher(WorkerState):
                     shard = SEVERAL_SHARDS      # it may use undeclared keys
             if unlikely(shard < 0):
                 if spec.flags & FLAG_DENYOOM and session.pinned < 0 and self.memory_full():
-                    session._refuse(spec.id, OUT_OF_MEMORY)
+                    session._refuse(spec.id, PRESSURE.oom_error)
                     return TAKEN
                 return HOLD if stops else self.coordinator.begin(session, spec, raw)
             if unlikely(may_follow(self.coordinator.bundler, session)) and not stops:

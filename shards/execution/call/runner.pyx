@@ -4,7 +4,7 @@ import logging
 
 from protocol.commands import F, Place
 from protocol.introspection.error_stats import add_error, error_code
-from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
+from protocol.errors import CONTAINER_FULL, INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
 from protocol.instants import instant_us
 from protocol.client.requests import encode
 from shards.lane.context import NeedKeys
@@ -157,6 +157,15 @@ cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
     runner.guards = runner.guards & ~guard | (guard if on else 0)
 
 
+cdef void follow_pressure(Runner runner) noexcept:
+    """Neither a primary's stream nor data that is being loaded is ever refused."""
+    cdef MemoryLimit limit = runner.memory_limit
+    cdef Store *store = runner.shard.store
+    limit.is_pressed = limit.is_refusing[0] and not (
+        limit.is_loading or store.replica or store.replaying)
+    set_guard(runner, GUARD_MEMORY, limit.maximum or limit.is_pressed)
+
+
 cdef int index_writes(Runner runner) except -1:
     set_guard(runner, GUARD_INDEXING, False)
     if runner.shard.store.hooks.keeper == NULL:     # otherwise they may still be rolled back
@@ -240,7 +249,7 @@ cdef class Runner:
 
     def set_memory_limit(self, maximum, policy, samples, tenacity):
         """Apply maxmemory-*; see MemoryLimit.configure."""
-        set_guard(self, GUARD_MEMORY, maximum)
+        set_guard(self, GUARD_MEMORY, maximum or self.memory_limit.is_pressed)
         self.memory_limit.configure(maximum, policy, samples, tenacity)
 
     def set_disk_full(self, bint is_full):
@@ -252,7 +261,9 @@ cdef class Runner:
 
     def may_allocate(self, size):
         """Whether maxmemory lets the running command add so many bytes. A replayed one may."""
-        return not self.guards & GUARD_MEMORY or size <= self.memory_limit.room_after_eviction()
+        cdef MemoryLimit limit = self.memory_limit
+        return not (self.guards & GUARD_MEMORY and limit.maximum) or (
+            size <= limit.room_after_eviction())
 
     # -- slots
 
@@ -337,6 +348,8 @@ cdef class Runner:
 
     cdef int start_batch(self) except -1:
         """Read the time of the latest admitted position, and what others use of maxmemory."""
+        if unlikely(self.memory_limit.is_refusing[0] | self.memory_limit.is_pressed):
+            follow_pressure(self)
         if unlikely(self.guards & GUARD_MEMORY):
             self.memory_limit.refresh()
         self.move_to(self.admitted[0] if self.timeline is not None else 0, False)
@@ -548,7 +561,8 @@ cdef class Runner:
         if (self.guards & GUARD_MEMORY and self.depth == 0 and not call.flags & (RUN_MULTI | RUN_ATOMIC | RUN_COMMIT)
                 and not self.memory_limit.make_room() and not call.flags & (RUN_INTERNAL | RUN_TRANSACTION)
                 and self.table.specs[call.id].flags & FLAG_DENYOOM):
-            reply_error(out, PyBytes_AS_STRING(<bytes>OUT_OF_MEMORY), PyBytes_GET_SIZE(<bytes>OUT_OF_MEMORY))
+            error = CONTAINER_FULL if self.memory_limit.is_pressed else OUT_OF_MEMORY
+            reply_error(out, PyBytes_AS_STRING(<bytes>error), PyBytes_GET_SIZE(<bytes>error))
             return True
         if (unlikely(self.guards & GUARD_DISK or call.argv.raw_length >= LARGE_WRITE_BYTES)
                 and lacks_disk_space(self, call, out)):

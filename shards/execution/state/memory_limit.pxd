@@ -14,6 +14,7 @@ or stopped, it stops growing: it evicts its own keys to pay for its own writes, 
 maxmemory-eviction-tenacity bounds the time spent per command; `unfinished` says that work is left.
 If no shard can evict, the server is *full*. Commands that may need memory (DENYOOM) are refused,
 and the page says so for the workers, which check cross-shard commands and MULTI.
+The same happens, without any eviction, while the container is nearly full (actors/ipc/pressure).
 
 The memory of an empty shard counts once only, or many shards would fill a small limit. A dead
 shard's usage stays in the page until its successor has loaded, so that others do not take it.
@@ -30,12 +31,14 @@ from libc.stdint cimport int64_t, uint64_t
 from actors.ipc.eviction_board cimport EvictionBoard
 from actors.ipc.page cimport SharedPage
 from shards.keyspace.eviction cimport Evictor
+from shards.keyspace.expiring_bytes cimport ExpiringBytes
 from shards.keyspace.store cimport Store
 
 cdef struct Peers:                      # the other shards, as of this batch
     uint64_t used                       # bytes
     bint can_evict                      # at least one has an offer; the rest applies only then
     uint64_t evictable_max              # bytes that those with an offer use
+    uint64_t evictable                  # bytes that they may evict
     uint64_t threshold                  # the highest
     double finish                       # the earliest among those with that threshold
 
@@ -59,6 +62,12 @@ cdef class MemoryLimit:
     cdef int64_t transit                # the positive balances of all transit accounts
     cdef int64_t transit_base           # the keyspace's size at `begin_transit`
     cdef int transit_depth              # of nested `begin_transit` calls
+    cdef ExpiringBytes expiring         # kept under a volatile policy
+    cdef int64_t walked_ns              # when the timer last advanced it
+    cdef uint64_t walked_changes        # the store's changes when the timer last began a walk
+    cdef object pressure                # PRESSURE.state
+    cdef const int64_t *is_refusing     # in it
+    cdef bint is_pressed                # this batch refuses what needs memory, whatever the keys use
     cdef bint is_full                   # the last `make_room` failed
     cdef double turnover                # see Offer
     cdef uint64_t sampled_keys          # evictable keys when it last sampled them for its offer

@@ -1,5 +1,7 @@
 """maxmemory; the contract is in memory_limit.pxd."""
 
+from actors.ipc.pressure import PRESSURE
+
 cimport cython
 from libc.math cimport fabs
 from libc.stdint cimport int64_t, uint32_t, uint64_t
@@ -12,11 +14,13 @@ from actors.ipc.page cimport (
     MEMORY_EVICTS, MEMORY_FITS, MEMORY_FULL, PROCESS_LIMITED_MEMORY, PROCESS_MEMORY_STATE,
     MemoryState, SharedPage, atomic_load, atomic_store, page_shard, page_shards,
 )
+from actors.ipc.pressure_level cimport level_in
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.slots cimport SLOTS
 from shards.keyspace.eviction cimport (
     EVICTED_KEY, EVICTED_LOCKED, EVICTED_NONE, EVICTED_OUTRANKED, Evicted, Evictor,
 )
+from shards.keyspace.expiring_bytes cimport expiring_bytes, walk_expiring
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport Database
 
@@ -26,6 +30,9 @@ cdef enum:
     ALLOWANCE_BYTES = 32 << 20  # or with what clients can write while one is descheduled
     PRECISION = 2048            # the published usages add up to within maximum / PRECISION
     KEYS_PER_CHECK = 16         # evicted between two checks of the clock and the other shards
+    WALKED_KEYS_PER_MS = 40     # keys with a TTL that the timer measures: about 0.3 % of a CPU
+    WALKED_KEYS_MAX = 4096      # at once
+    FEW_KEYS = 64               # so many are measured whenever the usage is published
 
 # How far a shard's turnover may run ahead of the others', within and beyond the slack.
 cdef double LEAD_MIN = 1.0 / 16
@@ -68,6 +75,43 @@ cdef inline int64_t excess(MemoryLimit limit) noexcept:
     return <int64_t>(counted(limit) + limit.peers.used - limit.maximum)
 
 
+cdef inline uint64_t data_bytes(MemoryLimit limit) noexcept:
+    return <uint64_t>max(keyspace_bytes(limit), 0)
+
+
+cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
+    """An upper bound. Search indexes are taken to shrink in proportion to the keys."""
+    cdef uint64_t total = data_bytes(limit)
+    if not limit.evictor.evictable_keys():
+        return 0
+    if not limit.evictor.expiring:
+        return counted(limit)
+    cdef uint64_t keys = expiring_bytes(&limit.expiring, total)
+    cdef double share = <double>keys / max(total, <uint64_t>1)
+    return min(keys + <uint64_t>(limit.search_bytes * share), counted(limit))
+
+
+cdef void measure_expiring(MemoryLimit limit, uint64_t keys) noexcept:
+    """Measure all keys with a TTL now if there are at most `keys`. O(keys)"""
+    if limit.evictor.expiring and limit.evictor.evictable_keys() <= keys:
+        limit.expiring.is_walking = False
+        walk_expiring(&limit.expiring, limit.store, data_bytes(limit), <int64_t>keys + 1)
+
+
+cdef void keep_measuring(MemoryLimit limit) noexcept:
+    cdef int64_t now = clock_ns(CLOCK_MONOTONIC)
+    cdef int64_t keys = (now - limit.walked_ns) // 1_000_000 * <int64_t>WALKED_KEYS_PER_MS
+    if not (limit.evictor.expiring and keys):
+        return
+    if not limit.expiring.is_walking:
+        if limit.walked_changes == limit.store.changes + limit.store.expired:
+            return
+        limit.walked_changes = limit.store.changes + limit.store.expired
+    limit.walked_ns = now
+    walk_expiring(
+        &limit.expiring, limit.store, data_bytes(limit), min(keys, <int64_t>WALKED_KEYS_MAX))
+
+
 cdef inline double finish(MemoryLimit limit, uint64_t keys) noexcept:
     """The turnover after several evictions, so that a few large keys outlast a tie with many."""
     return limit.turnover + <double>KEYS_PER_CHECK / max(keys, <uint64_t>1)
@@ -75,7 +119,7 @@ cdef inline double finish(MemoryLimit limit, uint64_t keys) noexcept:
 
 cdef void read_peers(MemoryLimit limit) noexcept:
     """O(shards)"""
-    cdef Peers peers = Peers(0, False, 0, 0, 0)
+    cdef Peers peers = Peers(0, False, 0, 0, 0, 0)
     cdef const int64_t *line
     cdef Offer offer
     cdef uint64_t used
@@ -97,6 +141,7 @@ cdef void read_peers(MemoryLimit limit) noexcept:
             peers.finish = offer.finish
         peers.can_evict = True
         peers.evictable_max += used
+        peers.evictable += offer.bytes
         leader = max(leader, offer.turnover)
     limit.peers = peers
     # A shard owes nothing for the time in which it had no keys, or only more valuable ones.
@@ -147,6 +192,9 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
     if not exact and change <= <int64_t>(limit.maximum // PRECISION) // page_shards(limit.page):
         change = 0
     if change or offered or state != atomic_load(line + <int>PROCESS_MEMORY_STATE):
+        if keys:
+            measure_expiring(limit, FEW_KEYS)
+            board_offer(limit.board, limit.index).bytes = evictable_bytes(limit)
         atomic_store(line + <int>PROCESS_LIMITED_MEMORY, used)
         atomic_store(line + <int>PROCESS_MEMORY_STATE, state)
         board_announce(limit.board)
@@ -256,6 +304,8 @@ cdef class MemoryLimit:
         self.store = keyspace.store
         self.tracked = &nothing_tracked
         self.budget_ns = 500_000
+        self.pressure = PRESSURE.state
+        self.is_refusing = level_in(self.pressure) + 1
 
     cdef void count_also(self, object tracking, const uint64_t *bytes) noexcept:
         """Count what tracking takes, too."""
@@ -331,22 +381,23 @@ cdef class MemoryLimit:
 
         To be called before a command, not inside. O(keys evicted)
         """
-        self.nothing = self.unfinished = self.is_full = False
-        if likely(excess(self) <= 0):
+        self.nothing = self.unfinished = False
+        self.is_full = self.is_pressed
+        if likely(excess(self) <= 0) or self.maximum == 0:
             note_fitting(self)
-            return True
+            return not self.is_full
         if excess(self) > <int64_t>(self.maximum // SLACK):
             self.refresh()      # an older reading may count data that has changed shards twice
         cdef Evicted result = evict_excess(self)
         if excess(self) <= 0:
             self.unfinished = False
             note_fitting(self)
-            return True
+            return not self.is_full
         if self.above_since == 0:
             self.above_since = clock_ns(CLOCK_MONOTONIC)
         self.unfinished |= result == EVICTED_LOCKED
         self.nothing = result == EVICTED_NONE
-        self.is_full = self.nothing and not may_defer(self)
+        self.is_full |= self.nothing and not may_defer(self)
         return not self.is_full
 
     cdef void begin_transit(self) noexcept:
@@ -383,6 +434,7 @@ cdef class MemoryLimit:
         if self.maximum == 0 or self.is_replaying:
             self.publish()      # a limit that is set later must not meet stale stats
             return False
+        keep_measuring(self)
         self._synchronize()
         cdef uint64_t evicted = self.evictor.evicted
         self.make_room()
@@ -391,13 +443,9 @@ cdef class MemoryLimit:
         return bool(self.unfinished)
 
     def room_after_eviction(self):
-        """An upper bound on the bytes that eviction can make fit. May be negative.
-
-        The size of the evictable keys is unknown, so a shard that has any might free everything.
-        """
-        cdef int64_t room = <int64_t>self.peers.evictable_max - excess(self)
-        if self.evictor.evictable_keys():
-            room += <int64_t>counted(self)
+        """An upper bound on the bytes that eviction can make fit. May be negative."""
+        measure_expiring(self, WALKED_KEYS_MAX)
+        cdef int64_t room = <int64_t>(self.peers.evictable + evictable_bytes(self)) - excess(self)
         if self.transit_depth:      # `excess` omits what the running transaction has allocated
             room -= self.transit + max(keyspace_bytes(self) - self.transit_base, 0)
         return room

@@ -19,8 +19,9 @@ from itertools import accumulate
 from typing import Final
 
 from actors.ipc.messages import Compact, MeasureSlots, OnSlots, ShardMemory
+from actors.ipc.pressure import PRESSURE, Level
 from actors.system import footprint
-from actors.system.container import memory_bytes, reserved_memory, spare_memory
+from actors.system.container import memory_bytes, spare_memory
 from actors.system.disk_queue import DATA_DISK
 from actors.system.disk_space import free_bytes
 from protocol.knobs import knob
@@ -286,9 +287,11 @@ class Limits:
 
         Raises Immovable for the first slot, Refused and Lost.
         """
+        while PRESSURE.suspends_work and job.state == "moving":  # noqa: ASYNC110 - shared memory
+            await asyncio.sleep(CHECK_SECONDS)
         shards = {one.index: await self._state(one) for one in (giver, taker)}
         budget, sizes = self._budget(), list[SlotSize]()
-        left = min(budget, job.bytes_max or NO_LIMIT, max(spare_memory(), 0) // 4)
+        left = min(budget, job.bytes_max or NO_LIMIT, _working_room() // 4)
         if self._used > SMALL_SHARD_BYTES and not job.is_optional:
             left = min(left, self._tolerated)
         found = await measure(giver, slots, left, is_optional=job.is_optional)
@@ -322,7 +325,7 @@ class Limits:
         disk_min = footprint.aof_disk_bytes(self._used, 0, 1)
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            if spare_memory() < -reserved_memory() // 2:
+            if PRESSURE.poll() == Level.DROP:
                 job.shortage = "the free memory ran out during the copy"
             elif self._config["appendonly"] and await self._free_disk() < disk_min:
                 job.shortage = "the disk space ran out during the copy"
@@ -339,7 +342,7 @@ class Limits:
     async def reclaim(self, job: Job, giver: Child, batch: SlotSize) -> None:
         """Have shard `giver` return what it can of the memory of moved keys. Raises Lost."""
         await self._state(giver)
-        vacated, spare = self._vacated[giver.index, giver.epoch], max(spare_memory(), 0)
+        vacated, spare = self._vacated[giver.index, giver.epoch], _working_room()
         tolerated = min(self._tolerated, spare // 2)
         if vacated.holes - vacated.stubborn <= tolerated:
             return
@@ -358,6 +361,12 @@ class Limits:
                 reply.cancel()
             await self._state(giver)
         vacated.stubborn = vacated.holes if vacated.holes > tolerated else 0
+
+
+def _working_room() -> int:
+    """Return the memory that a move can use for a while, without having clients refused."""
+    spare = spare_memory()
+    return max(min(spare, PRESSURE.room_until(Level.REFUSE)), spare // 4, 0)
 
 
 def _obstacle(slot: int, size: SlotSize, budget: int, job: Job | None = None) -> str:

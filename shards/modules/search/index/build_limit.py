@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from actors.system import container
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder, Level
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -14,30 +14,44 @@ HEADROOM_SHARE: Final = 0.02
 TRIVIAL_SHARE: Final = 0.005
 TRIVIAL_BYTES_MAX: Final = 1 << 20
 """Builds that together are below both sizes are never stopped, as that would free little."""
-READING_BYTES: Final = 2 << 20
-"""The growth of a shard's indexes between two readings of the container's free memory."""
+UPCOMING_BYTES: Final = 2 * STEP_BYTES
+"""What a build may allocate between two checks."""
 
 
 class BuildLimit:
     def __init__(self, ctx: Context) -> None:
         self._limit = ctx.runner.memory_limit
-        self._read_at = 0  # the size of the indexes when the container last had room
+        self._dropped = 0  # the size of the builds when the container last had no room for them
 
     def is_trivial(self, size: int) -> bool:
         share: float = self._limit.maximum * TRIVIAL_SHARE
         return size < min(share or TRIVIAL_BYTES_MAX, TRIVIAL_BYTES_MAX)
 
-    def is_exceeded(self, *, is_rebuild: bool) -> bool:
-        """Whether memory is too short for a build to continue.
+    def is_exceeded(self, size: int, *, is_rebuild: bool) -> bool:
+        """Whether memory is too short for builds of `size` bytes to continue.
 
         Only a first build is subject to maxmemory, and only once eviction cannot make room.
         """
         limit = self._limit
         needed = limit.maximum * HEADROOM_SHARE
-        if not is_rebuild and needed and max(limit.room(), limit.room_after_eviction()) < needed:
-            return True
-        if abs(limit.search_bytes - self._read_at) >= READING_BYTES:
-            if container.spare_memory() < 0:
-                return True
-            self._read_at = limit.search_bytes
-        return False
+        return bool(
+            not is_rebuild
+            and needed
+            and limit.room() < needed
+            and limit.room_after_eviction() < needed
+        ) or self._fills_container(size)
+
+    def _fills_container(self, size: int) -> bool:
+        """A build that goes on would keep clients refused, so it ranks with the stalled holders."""
+        level = PRESSURE.report(Holder.INDEX_BUILDS, size, stalled=size)
+        if PRESSURE.claim_drop(Holder.INDEX_BUILDS, UPCOMING_BYTES) or level == Level.DROP:
+            self._dropped = size
+        elif size < self._dropped or PRESSURE.room_until(Level.REFUSE) > UPCOMING_BYTES:
+            self._dropped = 0
+        return self._dropped > 0
+
+    def take_shortage(self) -> int:
+        """Return the size of the builds that the container had no room for, or 0. Only once."""
+        size, self._dropped = self._dropped, 0
+        PRESSURE.report(Holder.INDEX_BUILDS, 0)
+        return size

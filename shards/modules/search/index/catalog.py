@@ -8,6 +8,7 @@ from operator import or_
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from actors.ipc.pressure import PRESSURE
 from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.errors import CommandError
 from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, PENDING, field_bits, index_bits
@@ -45,6 +46,8 @@ BACKLOG_MAX: Final = 1000
 CURSOR_SWEEP_MS: Final = 1000
 EXISTS: Final = b"Index already exists"
 ALIAS_EXISTS: Final = b"Alias already exists"
+PROGRESS_MIN: Final = 0.01
+"""A stopped build's full size is extrapolated from at least this much progress."""
 
 
 class Catalog:
@@ -308,6 +311,11 @@ class Catalog:
         if self.first_builds.indexes and self.has_all_keys() and not self.follower.is_replaced:
             self.first_builds.note_finished(self.follower.full_builds())
 
+    def is_suspended(self) -> bool:
+        """Whether the scans wait for a shortage of memory to pass. Only first builds do."""
+        builds = self.follower.full_builds() if PRESSURE.level else ()
+        return bool(builds) and all(map(is_first_build, builds)) and PRESSURE.suspends_work
+
     def needs_eviction(self) -> bool:
         """Whether a first build is running above maxmemory."""
         limit = self._ctx.runner.memory_limit
@@ -348,9 +356,8 @@ class Catalog:
         limit = self._limit
         first = {index: size for index, size in sizes.items() if is_first_build(index)}
         for some, is_rebuild in (first, False), (sizes, True):
-            if not limit.is_trivial(sum(some.values())) and limit.is_exceeded(
-                is_rebuild=is_rebuild
-            ):
+            size = sum(some.values())
+            if not limit.is_trivial(size) and limit.is_exceeded(size, is_rebuild=is_rebuild):
                 return min(
                     (index for index in reversed(self.indexes.values()) if index in some),
                     key=lambda index: (limit.is_trivial(sizes[index]), not index.is_adding_fields),
@@ -370,16 +377,22 @@ class Catalog:
 
     def _stop_oversized(self, index: Index) -> None:
         """Give up the fields that FT.ALTER has added, or else the whole index."""
+        progress = max(self.follower.progress(index), PROGRESS_MIN)
+        needed = int(self._limit.take_shortage() / progress)
         self._stop(index, is_backfill=index.is_adding_fields)
         logging.getLogger("shardis").warning(
             "Stopped building the search index %a: not enough memory. Queries that need it fail "
-            "until you raise maxmemory, or drop the index and create a smaller one",
+            "until %s, or drop the index and create a smaller one",
             quoted(index.definition.name).decode(errors="replace"),
+            "you free or add memory" if needed else "you raise maxmemory",
         )
-        self.share_stops()
+        self.share_stops(needed)
 
-    def share_stops(self) -> None:
-        """Have all shards free the builds that were stopped here. Scans pause until they have."""
+    def share_stops(self, needed: int = 0) -> None:
+        """Have all shards free the builds that were stopped here. Scans pause until they have.
+
+        They start over once the container has `needed` bytes for each shard, unless that is 0.
+        """
         builds = [
             (
                 create_command(index.definition),
@@ -392,7 +405,9 @@ class Catalog:
         if builds and not self.follower.is_paused:
             self.follower.is_paused, self._shared = True, self._stops
             maximum = self._ctx.runner.memory_limit.maximum
-            self.on_stops({"op": "abandon-index", "builds": builds, "maxmemory": maximum})
+            self.on_stops(
+                {"op": "abandon-index", "builds": builds, "maxmemory": maximum, "needed": needed}
+            )
 
     def stops_shared(self) -> None:
         """Continue the builds, or stop the next one if memory is still short."""
@@ -429,12 +444,17 @@ class Catalog:
                     self.first_builds.begin(index, built_fields)
                 self._stop(index, is_backfill=bool(fields))
 
-    def resume_builds(self) -> None:
-        """Start the stopped builds over if maxmemory has been set, raised or removed since."""
+    def resume_builds(self, *, has_room: bool = False) -> None:
+        """Start the stopped builds over if maxmemory has been set, raised or removed since.
+
+        `has_room` means that the container's shortage is over, which is a reason too.
+        """
         maximum = self._ctx.runner.memory_limit.maximum
         for index in self.indexes.values():
             stop = index.stop
-            if stop is not None and (maximum > stop.maxmemory or maximum == 0 < stop.maxmemory):
+            if stop is not None and (
+                has_room or maximum > stop.maxmemory or maximum == 0 < stop.maxmemory
+            ):
                 self.follower.rescan(index, is_backfill=stop.is_backfill)
                 self._changed([index])
 
@@ -451,6 +471,7 @@ class Catalog:
         """
         # An oversized build cannot be stopped before its transaction ends, so it waits for that.
         waits = self.follower.may_roll_back and self._oversized_build() is not None
+        waits = waits or self.is_suspended()
         has_more = self.follower.run_slice(seconds, may_scan=not waits) or waits
         touched, until = self.follower.touched, monotonic() + seconds
         self._sweep_cursors()

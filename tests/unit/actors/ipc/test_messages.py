@@ -8,7 +8,7 @@ from actors.ipc import messages
 from actors.ipc.control import REQUEST, Frames
 
 TO_CHILD = """
-abandon-index(builds,maxmemory)
+abandon-index(builds,maxmemory,needed)
 cache-scripts(scripts) cached-scripts(bytes) changes() clients(ids,kind) cluster-delete(slots)
 cluster-deliver(messages) cluster-view(before,lost_slots) complete(times,transactions)
 config(changes) demoted() denials() deposed() drain(alone,grace) dropped-slots(slots) end-commits()
@@ -25,6 +25,7 @@ pause(at_once?,for_block?,mode,until) pause-cron(paused) purge() queue-wait() re
 redirect-to(directory,id) refuse(data,loading,loads_async,loads_briefly,ping,writes)
 regroup(generation,groups) regroup-begin(generation,groups) regroup-step() release(abandon)
 reload(flush,replace,sources) reload-log() replication-order(fields,order) resetstat() resolve(host)
+resume-indexes()
 resync(libraries?,step) revoke(caller) rewrite-commit() rewrite-cut(base,generation,save,second)
 rewrite-finish() rewrite-forget() rewrite-prepare(directory,log) sample(keys,tick)
 save(directory?,id?,index?,keep,path,position?,shards?) saved() seek-hold() settle() settle-log()
@@ -38,7 +39,7 @@ stay() stream-cut(path) stream-switch(on) stuck(shards) survey(slots) sync-all-l
 topology(nodes,shards,slots,version,workers) unblock(error,id) users(caller?,changed,removed)
 """
 TO_ROUTER = """
-abandon-index(builds,maxmemory)
+abandon-index(builds,maxmemory,needed)
 admin(args,caller) admit-primary(at?,primary,resync?) begin-admin-block(names) broken(shard)
 cluster-notices(notices) cluster-relay(messages) confirm-block(client) end-admin-block() feed-due()
 find-client(id)

@@ -83,3 +83,16 @@ def test_a_few_large_expiring_keys_among_many_lasting_ones_are_room():
     ask(shard, "MSET", *range(2000))
     assert limited(1, b"volatile-lru", shard).call("CF.RESERVE", "k", 8_000_000).startswith(b"-OOM")
     assert shard.call("CF.RESERVE", "k", 4_000_000) == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("lasting", [(1, 4 << 20), (4096, 1024)], ids=["one large", "many small"])
+@pytest.mark.parametrize("expiring", [1, 3000])
+def test_lasting_keys_are_not_room_beside_small_expiring_ones(lasting, expiring):
+    shard = new_shard()
+    for number in range(lasting[0]):
+        ask(shard, "SET", f"{{lasting}}{number}", b"x" * lasting[1])
+    for number in range(expiring):
+        ask(shard, "SETEX", f"{{brief}}{number}", 1000, "x")
+    reply = limited(1, b"volatile-lru", shard).call("CMS.INITBYDIM", "k", 400_000, 2)
+    assert reply.startswith(b"-OOM")
+    assert shard.call("SET", "other", 1) == b"+OK\r\n"

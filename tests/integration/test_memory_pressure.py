@@ -1,0 +1,129 @@
+"""What a server does when its keys, and not its clients or copies, fill the container."""
+
+import itertools
+import random
+
+import pytest
+
+from protocol.errors import CONTAINER_FULL
+from tests.support.memory_peak import MemoryPeak
+from tests.support.patience import until
+from tests.support.replicas import await_sync, info
+
+LIMIT = 200 << 20
+OK, REFUSED = b"+OK\r\n", b"-" + CONTAINER_FULL + b"\r\n"
+VALUE = bytes(20_000)
+
+
+def start(own_server, *options, shards=2, limit=LIMIT):
+    extra = "--memory-limit", str(limit), "--save", "", *options
+    return own_server(shards=shards, workers=1, extra=extra)
+
+
+def fill(client, prefix="key"):
+    """Write until the server refuses, and return the names that it took."""
+    for first in itertools.count(0, 20):
+        assert first * len(VALUE) < LIMIT
+        names = [f"{prefix}:{number}" for number in range(first, first + 20)]
+        if REFUSED in client.pipeline(("SET", name, VALUE) for name in names):
+            return [f"{prefix}:{number}" for number in range(first)]
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_full_container_refuses_only_what_needs_memory(own_server, shards):
+    server = start(own_server, shards=shards)
+    with server.client() as client, MemoryPeak(server.pid) as memory:
+        names = fill(client)
+        assert LIMIT * 0.7 < memory.peak_bytes() < LIMIT
+        for command in (
+            ("SET", "a", 1),
+            ("MSET", "a", 1, "b", 2),
+            ("COPY", names[0], "b"),
+            ("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "a"),
+            ("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)", 2, "a", "b"),
+            ("EVAL", "#!lua\nreturn 1", 0),
+        ):
+            assert client.call(*command).startswith(REFUSED[:-2]), command
+        assert client.pipeline([("MULTI",), ("INCR", "a"), ("EXEC",)])[1] == REFUSED
+        assert client.call("EXISTS", "a", "b", names[0]) == b":1\r\n"
+        assert (
+            client.call("EVAL", "return #redis.call('GET', KEYS[1])", 1, names[0]) == b":20000\r\n"
+        )
+        fields = info(server, "memory")
+        assert (fields["mem_pressure"], fields["mem_refusing_writes"]) == ("refuse", "1")
+        assert info(server, "stats")["evicted_keys"] == "0"
+        assert client.call("DEL", *names[: len(names) * 2 // 3]).startswith(b":")
+        until(lambda: info(server, "memory")["mem_pressure"] == "ample")
+        assert client.pipeline([("SET", "a", 1), ("MSET", "a", 1, "b", 2)]) == [OK, OK]
+    log = server.log(1000)
+    assert [log.count(f"(level {level} of 4)") for level in (1, 2, 3, 4)] == [1, 1, 1, 0]
+
+
+def test_protection_can_be_switched_off_and_keys_above_the_limit_are_reported(own_server):
+    server = start(own_server)
+    with server.client() as client:
+        fill(client)
+        assert client.call("CONFIG", "SET", "memory-protection", "no") == OK
+        until(lambda: client.call("SET", "a", 1) == OK)
+        assert client.call("SETRANGE", "large", LIMIT // 2, "x").startswith(b":")
+        assert client.call("CONFIG", "SET", "memory-protection", "yes") == OK
+        until(lambda: "The keys alone take more than memory-limit" in server.log())
+        assert client.call("SET", "a", 2) == OK
+        assert info(server, "memory")["mem_keys_exceed_limit"] == "1"
+
+
+def test_neither_a_replica_nor_a_restart_refuses_data(own_server):
+    primary = own_server(shards=2, workers=1, extra=("--repl-diskless-sync-delay", "0"))
+    replica = start(own_server, "--appendonly", "yes", "--replicaof", f"127.0.0.1 {primary.port}")
+    await_sync(primary, replica)
+    with primary.client() as client:
+        for number in range(0, 6400, 20):
+            pairs = ((f"key:{number + at}", VALUE) for at in range(20))
+            assert client.call("MSET", *itertools.chain.from_iterable(pairs)) == OK
+            client.call("WAIT", 1, 1000)
+    await_sync(primary, replica)
+    assert int(info(replica, "memory")["mem_pressure_level"]) >= 3
+    with replica.client(60) as client:
+        assert client.call("DBSIZE") == b":6400\r\n"
+        assert client.call("REPLICAOF", "NO", "ONE") == OK
+        assert client.call("SHARDIS", "RESTART", 1, "shard 0")[:1] != b"-"
+        until(lambda: client.call("DBSIZE") == b":6400\r\n")
+
+
+def test_a_cache_whose_values_grow_stays_within_the_limit(own_server):
+    limit, rng = 256 << 20, random.Random(0)
+    options = "--maxmemory", "130mb", "--maxmemory-policy", "allkeys-lru"
+    server = start(own_server, *options, shards=1, limit=limit)
+    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+        for count, low, high in (40_000, 1000, 10_000), (3000, 50_000, 150_000):
+            for _ in range(count // 50):
+                sizes = (rng.randint(low, high) for _ in range(50))
+                replies = client.pipeline(
+                    ("SET", rng.getrandbits(60), bytes(size)) for size in sizes
+                )
+                assert set(replies) <= {OK, REFUSED}
+        assert memory.peak_bytes() < limit
+        until(
+            lambda: client.call("SET", "a", 1) == OK and memory.current_bytes() < limit - (24 << 20)
+        )
+
+
+def test_an_index_that_does_not_fit_is_built_once_there_is_room(own_server):
+    server, rng = start(own_server, shards=1), random.Random(0)
+    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+        assert client.call("FT.CREATE", "empty", "PREFIX", 1, "no:", "SCHEMA", "t", "TEXT") == OK
+        for first in range(0, 4000, 100):
+            texts = (" ".join(f"w{rng.getrandbits(40):x}" for _ in range(60)) for _ in range(100))
+            client.pipeline(("HSET", f"doc:{first + n}", "t", text) for n, text in enumerate(texts))
+        names = fill(client)
+        client.call("DEL", *names[-600:])
+        until(
+            lambda: (
+                client.call("FT.CREATE", "docs", "PREFIX", 1, "doc:", "SCHEMA", "t", "TEXT") == OK
+            )
+        )
+        search = "FT.SEARCH", "docs", "*", "LIMIT", 0, 0, "TIMEOUT", 0
+        assert client.call(*search).startswith(b"-OOM")
+        assert memory.peak_bytes() < LIMIT
+        client.call("DEL", *names)
+        until(lambda: client.call(*search) == b"*1\r\n:4000\r\n")
