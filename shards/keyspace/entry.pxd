@@ -1,6 +1,6 @@
 """The entry: a key, its value and all that is known of them in one allocation.
 
-    header (12)  [expiry 8]  [key length >> 24: 4]  key  value
+    header (12)  [expiry 8]  [key length >> 20: 4]  key  value
 
 The expiry and the high part of the key length are there only when their flags say so. The value
 of a string is its bytes, an int64 (ENCODING_INT) or a pointer to a Blob; any other type has a
@@ -46,7 +46,10 @@ cdef enum:
     EXPIRE_KEEP = -2            # as an argument: leave the expiry as it is
 
 cdef enum:                      # the flags in Entry.key_flags
-    KEY_LENGTH_MASK = 0x00FFFFFF
+    KEY_LENGTH_BITS = 20
+    KEY_LENGTH_MASK = 0x000FFFFF
+    USES_MASK = 0x00F00000      # the seconds in which it was used after its creation
+    USES_MAX = 15
     FLAG_EXPIRES = 0x01000000
     FLAG_LONG_KEY = 0x02000000
     EPOCH_SHIFT = 26            # 2 bits: the snapshot epoch the entry was last saved or made in
@@ -60,7 +63,7 @@ cdef enum:
 
 cdef packed struct Entry:       # 12 bytes, not aligned after
     uint32_t lru_type           # bits 0-23 LRU clock or LFU, 24-27 type, 28-31 encoding
-    uint32_t key_flags          # bits 0-23 key length (or the low bits of it), 24-31 flags
+    uint32_t key_flags          # bits 0-19 key length (or the low bits of it), 20-23 uses, 24-31 flags
     uint32_t value_length       # bytes of the value part: the string, or 8 for an int or a pointer
 
 
@@ -93,7 +96,7 @@ cdef inline const char *entry_key(const Entry *entry, size_t *n) noexcept nogil:
     cdef const char *data = <const char *>entry + prefix_bytes(entry.key_flags)
     n[0] = entry.key_flags & KEY_LENGTH_MASK
     if unlikely(entry.key_flags & FLAG_LONG_KEY):
-        n[0] |= <size_t>load32(data - 4) << 24
+        n[0] |= <size_t>load32(data - 4) << KEY_LENGTH_BITS
     return data
 
 
@@ -104,7 +107,7 @@ cdef inline bint entry_has_key(const Entry *entry, const char *key, size_t n) no
         return False
     data = <const char *>entry + prefix_bytes(flags)
     if unlikely(flags & FLAG_LONG_KEY):
-        return load32(data - 4) == n >> 24 and memcmp(data, key, n) == 0
+        return load32(data - 4) == n >> KEY_LENGTH_BITS and memcmp(data, key, n) == 0
     return n <= KEY_LENGTH_MASK and memcmp(data, key, n) == 0
 
 
@@ -189,9 +192,29 @@ cdef inline void entry_set_pointer(Entry *entry, EntryEncoding encoding,
     store64(entry_value(entry), <uint64_t><size_t>value)
 
 
-cdef inline uint32_t entry_lru(const Entry *entry) noexcept nogil:
+cdef inline uint32_t entry_clock(const Entry *entry) noexcept nogil:
+    """The LRU clock at its last use, or its LFU counter and time."""
     return entry.lru_type & LRU_MASK
 
 
+cdef inline void entry_set_clock(Entry *entry, uint32_t clock) noexcept nogil:
+    entry.lru_type = (entry.lru_type & ~<uint32_t>LRU_MASK) | (clock & LRU_MASK)
+
+
+cdef inline uint32_t entry_uses(const Entry *entry) noexcept nogil:
+    return (entry.key_flags & USES_MASK) >> KEY_LENGTH_BITS
+
+
+cdef inline void entry_set_uses(Entry *entry, uint32_t uses) noexcept nogil:
+    entry.key_flags = (entry.key_flags & ~<uint32_t>USES_MASK) | (
+        uses << KEY_LENGTH_BITS & USES_MASK)
+
+
+cdef inline uint32_t entry_lru(const Entry *entry) noexcept nogil:
+    """Its clock and uses in one word, for carrying them to another entry."""
+    return entry_clock(entry) | entry_uses(entry) << TYPE_SHIFT
+
+
 cdef inline void entry_set_lru(Entry *entry, uint32_t lru) noexcept nogil:
-    entry.lru_type = (entry.lru_type & ~<uint32_t>LRU_MASK) | (lru & LRU_MASK)
+    entry_set_clock(entry, lru)
+    entry_set_uses(entry, lru >> TYPE_SHIFT)

@@ -10,12 +10,15 @@ Contract
    between two commands only.
 2. A key that somebody has locked stays.
 3. Amortised O(samples x databases) for each key that goes.
-4. Scores are comparable between shards: they do not depend on when a key was sampled.
+4. Scores are comparable between shards. Only those of the density policies depend on when a key
+   was sampled, and they only grow while it is unused.
 5. The receipts of `shardctl undo` go only if no other key can. Without them, a repeated undo would
    restore its keys twice.
+6. With cache-databases, only keys of those go. They are the numbers that clients see, and are
+   looked up again for each victim, so no SWAPDB or rollback can expose another database.
 """
 
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from shards.keyspace.entry cimport Entry
 from shards.keyspace.store cimport Key, Store
@@ -48,6 +51,11 @@ cdef class Evictor:
     cdef bint expiring                  # volatile-...: only keys with a TTL
     cdef bint random
     cdef bint by_ttl
+    cdef bint by_density
+    cdef int64_t lfu_until_ms           # when the last LFU policy ended; 0: there was none
+    cdef bytes cache_list               # owns `caches`
+    cdef const uint16_t *caches         # the logical databases to evict from; NULL: all
+    cdef uint32_t cache_count
     cdef uint32_t neighbours            # keys that a draw takes
     cdef uint32_t draws                 # at once
     cdef uint32_t due                   # keys that may go before others are drawn
@@ -58,6 +66,7 @@ cdef class Evictor:
     cdef bint is_last_try
 
     cdef uint64_t evictable_keys(self) noexcept
+    cdef uint64_t database_bytes(self) noexcept
     cdef void sample(self) noexcept
     cdef Evicted evict_one(self, uint64_t bar) noexcept
     cdef bint _take_best(self, uint64_t bar) noexcept

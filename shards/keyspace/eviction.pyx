@@ -1,14 +1,18 @@
 """Eviction; the contract is in eviction.pxd."""
 
+from array import array
+
 cimport cython
-from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
+from libc.math cimport sqrt
+from libc.stdint cimport INT64_MAX, int64_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, strlen
 
 from shards.series_tables.link_usage cimport find_usage
-from protocol.native cimport likely, prefetch
+from protocol.native cimport likely, prefetch, unlikely
 from protocol.slots cimport SLOTS
 from shards.keyspace.entry cimport (
-    Entry, entry_expire_ms, entry_key, entry_pointer, entry_set_lru, entry_type,
+    USES_MAX, Entry, entry_bytes, entry_clock, entry_expire_ms, entry_has_pointer, entry_key,
+    entry_pointer, entry_set_lru, entry_type, entry_uses,
 )
 from shards.keyspace.fenwick cimport fenwick_find, fenwick_next
 from shards.keyspace.keyspace cimport Keyspace
@@ -24,6 +28,10 @@ from shards.types cimport naming
 cdef enum:
     TRIES_MAX = 4               # before all keys are taken to be locked
     LARGE_KEY_SHARE = 16        # a large key takes more than 1/16 of its shard's memory
+    WEIGHED_BYTES_MAX = 128 << 10   # under a density policy, a larger key weighs no more
+    ENTRY_OVERHEAD_BYTES = 24   # its bucket and malloc's header
+    DENSITY_SCALE = 256         # of scores, which are integers
+    LFU_COUNTER_START = 5
 
 
 @cython.final
@@ -34,15 +42,23 @@ cdef class Evictor:
         self.store = keyspace.store
         self.configure(b"noeviction", 5)
 
-    def configure(self, bytes policy not None, uint32_t samples):
-        """Apply maxmemory-policy and maxmemory-samples."""
+    def configure(self, bytes policy not None, uint32_t samples, databases=()):
+        """Apply a policy and maxmemory-samples. `databases`, if any, are all that it covers."""
+        if not all([0 <= number < self.store.database_count for number in databases]):
+            raise ValueError("no such database")
+        self.cache_list = array("H", sorted(set(databases))).tobytes()
+        self.caches = <const uint16_t *><const char *>self.cache_list if databases else NULL
+        self.cache_count = <uint32_t>len(self.cache_list) // sizeof(uint16_t)
         if policy != self.policy:
             self.count = 0              # what was good by another measure
+            if self.policy is not None and self.policy.endswith(b"-lfu"):
+                self.lfu_until_ms = self.store.now_ms
         self.policy = policy
         self.evicts = policy != b"noeviction"
         self.expiring = policy.startswith(b"volatile-")
         self.random = policy.endswith(b"-random")
         self.by_ttl = policy == b"volatile-ttl"
+        self.by_density = policy.endswith(b"-density")
         self.samples = max(1, samples)
         self.neighbours = 1 if self.random else min(self.samples, <uint32_t>DRAWN_MAX)
         self.draws = min(<uint32_t>DRAWN_MAX // self.neighbours, <uint32_t>DRAWS_MAX)
@@ -60,7 +76,25 @@ cdef class Evictor:
 
     cdef uint64_t evictable_keys(self) noexcept:
         """The number of keys that the policy may evict. O(databases)"""
-        return count_keys(self.store, self.expiring) if self.evicts else 0
+        cdef const Database *database
+        cdef uint64_t keys = 0
+        cdef uint32_t i
+        for i in range(covered_count(self)):
+            database = self.store.databases[covered(self, i)]
+            if database != NULL:
+                keys += database.expiring_size if self.expiring else database.size
+        return keys
+
+    cdef uint64_t database_bytes(self) noexcept:
+        """The memory of the databases that the policy covers. O(databases)"""
+        cdef const Database *database
+        cdef uint64_t total = 0
+        cdef uint32_t i
+        for i in range(covered_count(self)):
+            database = self.store.databases[covered(self, i)]
+            if database != NULL and database.size:
+                total += database.pool.bytes
+        return total
 
     cdef void sample(self) noexcept:
         """Replace the candidates with a fresh sample, which updates `threshold`."""
@@ -99,7 +133,7 @@ cdef class Evictor:
         cdef uint64_t score
         cdef Key key
         self.count -= 1
-        if database == NULL or table_find_bits(
+        if database == NULL or not is_covered(self, best.database) or table_find_bits(
                 database.keys[best.slot], best.hash, best.bucket) == NULL:
             return False                # it has gone, or was written anew
         if self.expiring and entry_expire_ms(entry) < 0:
@@ -128,15 +162,16 @@ cdef class Evictor:
         if self.by_ttl:
             return INT64_MAX - entry_expire_ms(entry)
         if likely(naming.naming_hooks[<int>entry_type(entry)].source == NULL):
-            return disuse(self.store, entry)
-        return min(disuse(self.store, entry), disuse_of_source(self.store, entry))
+            return disuse(self, entry, entry)
+        return min(disuse(self, entry, entry), disuse_of_source(self, entry))
 
     cdef bint _draw(self) noexcept:
         """Draw keys of each database, and offer them to the pool; whether there are any."""
-        cdef uint32_t number
+        cdef uint32_t i, number
         cdef Database *database
         self.due = 0
-        for number in range(self.store.database_count):
+        for i in range(covered_count(self)):
+            number = covered(self, i)
             database = self.store.databases[number]
             if database != NULL and (database.expiring_size if self.expiring else database.size):
                 self._draw_from(number)
@@ -236,15 +271,56 @@ cdef inline bint holds_receipts(const Entry *entry) noexcept nogil:
     return n >= strlen(prefix) and memcmp(key, prefix, strlen(prefix)) == 0
 
 
-cdef inline uint64_t disuse(const Store *store, const Entry *entry) noexcept nogil:
-    """A key's score under an LRU or LFU policy."""
+cdef inline uint32_t covered_count(Evictor evictor) noexcept:
+    if not evictor.evicts:
+        return 0
+    return evictor.store.database_count if evictor.caches == NULL else evictor.cache_count
+
+
+cdef inline uint32_t covered(Evictor evictor, uint32_t i) noexcept:
+    """The physical number of one of the databases that the policy covers."""
+    return i if evictor.caches == NULL else evictor.store.physical[evictor.caches[i]]
+
+
+cdef inline bint is_covered(Evictor evictor, uint32_t physical) noexcept:
+    cdef uint32_t i
+    for i in range(evictor.cache_count):
+        if covered(evictor, i) == physical:
+            return True
+    return evictor.caches == NULL
+
+
+cdef uint64_t sparseness(Evictor evictor, const Entry *entry, const Entry *usage) noexcept:
+    """The inverse of a key's expected hits per byte: (idle + 1/2) * sqrt(bytes) / (1 + uses)."""
+    cdef const Store *store = evictor.store
+    cdef uint64_t idle = store_idle_seconds(store, usage), uses = entry_uses(usage)
+    cdef uint64_t size = ENTRY_OVERHEAD_BYTES + (
+        store_entry_footprint(store, entry) if entry_has_pointer(entry) else entry_bytes(entry))
+    if unlikely(evictor.lfu_until_ms) and (
+            <int64_t>idle > (store.now_ms - evictor.lfu_until_ms) // 1000 + 1):
+        # It has not been used since an LFU policy ended, so its clock is a minute and a counter.
+        idle = <uint16_t>(store.now_ms // 60000 - (entry_clock(usage) >> 8)) * 60
+        idle = max(idle, <uint64_t>max(store.now_ms - evictor.lfu_until_ms, 0) // 1000)
+        uses = max(entry_clock(usage) & 0xFF, <uint32_t>LFU_COUNTER_START) - LFU_COUNTER_START
+        uses = min(uses, <uint64_t>USES_MAX)
+    if size > <uint64_t>WEIGHED_BYTES_MAX:
+        # A huge value that is in use must survive even a cache that turns over in a second.
+        size = 0 if idle <= 1 and uses else <uint64_t>WEIGHED_BYTES_MAX
+    return <uint64_t>((idle + 0.5) * sqrt(<double>size) * DENSITY_SCALE / (1 + uses))
+
+
+cdef inline uint64_t disuse(Evictor evictor, const Entry *entry, const Entry *usage) noexcept:
+    """A key's score under an LRU, LFU or density policy, if it was used as `usage` was."""
+    cdef const Store *store = evictor.store
     if store.lfu:
-        return 255 - store_frequency(store, entry)
-    cdef int64_t last_used = store.now_ms // 1000 - store_idle_seconds(store, entry)
+        return 255 - store_frequency(store, usage)
+    if evictor.by_density:
+        return sparseness(evictor, entry, usage)
+    cdef int64_t last_used = store.now_ms // 1000 - store_idle_seconds(store, usage)
     return <uint64_t>INT64_MAX - <uint64_t>last_used
 
 
-cdef uint64_t disuse_of_source(const Store *store, const Entry *entry) noexcept nogil:
+cdef uint64_t disuse_of_source(Evictor evictor, const Entry *entry) noexcept:
     """The score of the key that feeds this one, as of its last write, or the highest score."""
     cdef Entry stand_in = entry[0]
     cdef uint32_t usage
@@ -254,7 +330,7 @@ cdef uint64_t disuse_of_source(const Store *store, const Entry *entry) noexcept 
     if source == NULL or not find_usage(source, n, &usage):
         return INT64_MAX
     entry_set_lru(&stand_in, usage)
-    return disuse(store, &stand_in)
+    return disuse(evictor, entry, &stand_in)
 
 
 cdef inline bint wins_tie(Evictor evictor, const Entry *entry) noexcept:
@@ -266,17 +342,6 @@ cdef inline bint wins_tie(Evictor evictor, const Entry *entry) noexcept:
     return (not (evictor.random or evictor.by_ttl or store.lfu)
             and store_idle_seconds(store, entry) == 0
             and store_entry_footprint(store, entry) > store.used_memory // LARGE_KEY_SHARE)
-
-
-cdef uint64_t count_keys(const Store *store, bint expiring) noexcept nogil:
-    cdef uint32_t number
-    cdef const Database *database
-    cdef uint64_t keys = 0
-    for number in range(store.database_count):
-        database = store.databases[number]
-        if database != NULL:
-            keys += database.expiring_size if expiring else database.size
-    return keys
 
 
 cdef uint64_t hash_of(const Store *store, const Entry *entry) noexcept nogil:

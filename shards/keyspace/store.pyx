@@ -56,7 +56,10 @@ from shards.keyspace.entry cimport (
     FLAG_LONG_KEY,
     HEADER_BYTES,
     INLINE_BYTES_MAX,
+    KEY_LENGTH_BITS,
     KEY_LENGTH_MASK,
+    USES_MASK,
+    USES_MAX,
     TYPE_STRING,
     Entry,
     EntryEncoding,
@@ -67,10 +70,12 @@ from shards.keyspace.entry cimport (
     entry_expire_ms,
     entry_has_pointer,
     entry_key,
-    entry_lru,
+    entry_clock,
     entry_pointer,
     entry_set_kind,
-    entry_set_lru,
+    entry_set_clock,
+    entry_set_uses,
+    entry_uses,
     entry_string,
     entry_type,
     entry_value,
@@ -377,8 +382,8 @@ cdef inline uint32_t lru_start(const Store *store) noexcept nogil:
 
 cdef uint32_t store_frequency(const Store *store, const Entry *entry) noexcept nogil:
     """The LFU counter, less one for each decay period since it was last set."""
-    cdef uint32_t counter = entry_lru(entry) & 0xFF
-    cdef uint32_t then = entry_lru(entry) >> 8
+    cdef uint32_t counter = entry_clock(entry) & 0xFF
+    cdef uint32_t then = entry_clock(entry) >> 8
     cdef uint32_t now = lfu_minutes(store)
     if now < then <= now + AHEAD_MINUTES_MAX:
         return counter
@@ -390,7 +395,7 @@ cdef uint32_t store_frequency(const Store *store, const Entry *entry) noexcept n
 
 cdef uint32_t store_idle_seconds(const Store *store, const Entry *entry) noexcept nogil:
     cdef uint32_t now = lru_clock(store)
-    cdef uint32_t then = entry_lru(entry)
+    cdef uint32_t then = entry_clock(entry)
     if now < then <= now + 60 * AHEAD_MINUTES_MAX:
         return 0
     return now - then if now >= then else now + 0xFFFFFF - then
@@ -405,7 +410,15 @@ cdef void lfu_count(Store *store, Entry *entry) noexcept nogil:
         chance = <double>(store_random(store) >> 11) * (1.0 / 9007199254740992.0)
         if chance < 1.0 / (above * store.lfu_log_factor + 1.0):
             counter += 1
-    entry_set_lru(entry, lfu_minutes(store) << 8 | counter)
+    entry_set_clock(entry, lfu_minutes(store) << 8 | counter)
+
+
+cdef inline void note_use(const Store *store, Entry *entry) noexcept nogil:
+    """Uses are counted under every policy but LFU, so that a density policy starts with them."""
+    cdef uint32_t now = lru_clock(store)
+    if entry_clock(entry) != now:
+        entry_set_clock(entry, now)
+        entry_set_uses(entry, min(entry_uses(entry) + 1, <uint32_t>USES_MAX))
 
 
 cdef void store_touch(Store *store, Entry *entry) noexcept nogil:
@@ -414,7 +427,7 @@ cdef void store_touch(Store *store, Entry *entry) noexcept nogil:
     if unlikely(store.lfu):
         lfu_count(store, entry)
     else:
-        entry_set_lru(entry, lru_clock(store))
+        note_use(store, entry)
 
 
 cdef void store_set_usage(Store *store, Entry *entry, int64_t idle_seconds,
@@ -422,12 +435,12 @@ cdef void store_set_usage(Store *store, Entry *entry, int64_t idle_seconds,
     cdef int64_t used
     if store.lfu:
         if frequency >= 0:
-            entry_set_lru(entry, lfu_minutes(store) << 8 | <uint32_t>frequency)
+            entry_set_clock(entry, lfu_minutes(store) << 8 | <uint32_t>frequency)
     elif idle_seconds >= 0:
         used = <int64_t>lru_clock(store) - idle_seconds
         if used < 0:        # longer ago than the clock can tell: half of what it can
             used = (<int64_t>lru_clock(store) + 0xFFFFFF // 2) % 0xFFFFFF
-        entry_set_lru(entry, <uint32_t>used)
+        entry_set_clock(entry, <uint32_t>used)
 
 
 # What an entry points to: the one place that depends on types
@@ -801,10 +814,10 @@ cdef inline void write_key(Entry *entry, uint32_t flags, const char *key, size_t
     cdef char *data = <char *>entry + prefix_bytes(flags)
     memmove(data, key, n)
     if unlikely(flags & FLAG_LONG_KEY):
-        store32(data - 4, <uint32_t>(n >> 24))
+        store32(data - 4, <uint32_t>(n >> KEY_LENGTH_BITS))
     if flags & FLAG_EXPIRES:
         store64(<char *>entry + HEADER_BYTES, <uint64_t>expire_ms)
-    entry.key_flags = (entry.key_flags & EPOCH_MASK) | flags
+    entry.key_flags = (entry.key_flags & (EPOCH_MASK | USES_MASK)) | flags
 
 
 cdef inline Entry *entry_new(Store *store, Database *database, const Key *key, EntryType type,
@@ -850,7 +863,7 @@ cdef inline bint fits(const Entry *entry, size_t bytes) noexcept nogil:
 cdef inline void note_write(Store *store, Entry *entry) noexcept nogil:
     """Its LRU clock is now's; an LFU counter stays."""
     if likely(not store.lfu and not store.no_touch):
-        entry_set_lru(entry, lru_clock(store))
+        note_use(store, entry)
 
 
 cdef Entry *place(Store *store, const Key *key, uint64_t *bucket, EntryType type,
@@ -1210,6 +1223,7 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
             store64(entry_value(entry), <uint64_t><size_t>payload_copy(home, database, before))
     else:
         bytes = payload_bytes(home, before)
+        entry_set_uses(entry, entry_uses(before))
         unindex_fields(&home.pool, &home.field_index, before)
         unlink(store, home, source, before, find_bucket(store, source))
         pool_free(&home.pool, before)

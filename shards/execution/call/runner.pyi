@@ -1,4 +1,4 @@
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, final
 
 from protocol.histogram import Histograms
@@ -56,7 +56,12 @@ class Runner:
     def request_indexing(self) -> None: ...
     def may_allocate(self, size: int) -> bool: ...
     def set_memory_limit(
-        self, maximum: int, policy: bytes, samples: int, tenacity: int
+        self,
+        maximum: int,
+        policy: bytes,
+        samples: int,
+        tenacity: int,
+        databases: Sequence[int] = ...,
     ) -> None: ...
     def set_slots(self, owned: bytes | None) -> None: ...
     def set_paused(self, on: bool) -> None: ...

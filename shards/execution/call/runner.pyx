@@ -247,10 +247,10 @@ cdef class Runner:
         self.slow_ticks = <uint64_t>min(monitor.least_us * 1e-3 * self.ticks_per_ms, 1e19)
         self.latency_tracking = latency_tracking
 
-    def set_memory_limit(self, maximum, policy, samples, tenacity):
+    def set_memory_limit(self, maximum, policy, samples, tenacity, databases=()):
         """Apply maxmemory-*; see MemoryLimit.configure."""
         set_guard(self, GUARD_MEMORY, maximum or self.memory_limit.is_pressed)
-        self.memory_limit.configure(maximum, policy, samples, tenacity)
+        self.memory_limit.configure(maximum, policy, samples, tenacity, databases)
 
     def set_disk_full(self, bint is_full):
         set_guard(self, GUARD_DISK, is_full)

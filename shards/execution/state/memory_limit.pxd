@@ -37,8 +37,7 @@ from shards.keyspace.store cimport Store
 cdef struct Peers:                      # the other shards, as of this batch
     uint64_t used                       # bytes
     bint can_evict                      # at least one has an offer; the rest applies only then
-    uint64_t evictable_max              # bytes that those with an offer use
-    uint64_t evictable                  # bytes that they may evict
+    uint64_t evictable                  # bytes that they may evict, at most
     uint64_t threshold                  # the highest
     double finish                       # the earliest among those with that threshold
 

@@ -81,19 +81,23 @@ cdef inline uint64_t data_bytes(MemoryLimit limit) noexcept:
 
 cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
     """An upper bound. Search indexes are taken to shrink in proportion to the keys."""
-    cdef uint64_t total = data_bytes(limit)
+    cdef uint64_t total = data_bytes(limit), keys = total
     if not limit.evictor.evictable_keys():
         return 0
-    if not limit.evictor.expiring:
+    if limit.evictor.caches != NULL:
+        keys = min(limit.evictor.database_bytes(), total)
+    if limit.evictor.expiring:
+        keys = min(expiring_bytes(&limit.expiring, total), keys)
+    if keys == total:
         return counted(limit)
-    cdef uint64_t keys = expiring_bytes(&limit.expiring, total)
     cdef double share = <double>keys / max(total, <uint64_t>1)
     return min(keys + <uint64_t>(limit.search_bytes * share), counted(limit))
 
 
 cdef void measure_expiring(MemoryLimit limit, uint64_t keys) noexcept:
     """Measure all keys with a TTL now if there are at most `keys`. O(keys)"""
-    if limit.evictor.expiring and limit.evictor.evictable_keys() <= keys:
+    if limit.evictor.expiring and limit.evictor.evictable_keys() <= keys and (
+            limit.evictor.caches == NULL):      # or the walk would cover far more
         limit.expiring.is_walking = False
         walk_expiring(&limit.expiring, limit.store, data_bytes(limit), <int64_t>keys + 1)
 
@@ -119,7 +123,7 @@ cdef inline double finish(MemoryLimit limit, uint64_t keys) noexcept:
 
 cdef void read_peers(MemoryLimit limit) noexcept:
     """O(shards)"""
-    cdef Peers peers = Peers(0, False, 0, 0, 0, 0)
+    cdef Peers peers = Peers(0, False, 0, 0, 0)
     cdef const int64_t *line
     cdef Offer offer
     cdef uint64_t used
@@ -140,7 +144,6 @@ cdef void read_peers(MemoryLimit limit) noexcept:
             peers.threshold = offer.threshold
             peers.finish = offer.finish
         peers.can_evict = True
-        peers.evictable_max += used
         peers.evictable += offer.bytes
         leader = max(leader, offer.turnover)
     limit.peers = peers
@@ -203,7 +206,7 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
 cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
     """Well within what the evicting shards hold, because they have writes of their own."""
     return max(limit.maximum // ALLOWANCE,
-               min(limit.peers.evictable_max // 2, <uint64_t>ALLOWANCE_BYTES))
+               min(limit.peers.evictable // 2, <uint64_t>ALLOWANCE_BYTES))
 
 
 cdef bint may_defer(MemoryLimit limit) noexcept:
@@ -343,10 +346,11 @@ cdef class MemoryLimit:
         self.is_loading = self.is_replaying = False
         self._synchronize()
 
-    def configure(self, uint64_t maximum, bytes policy, uint32_t samples, int tenacity):
-        """Apply maxmemory and the directives beside it."""
+    def configure(self, uint64_t maximum, bytes policy, uint32_t samples, int tenacity,
+                  databases=()):
+        """Apply maxmemory and the directives beside it; `databases` are cache-databases'."""
         self.maximum = min(maximum, <uint64_t>1 << 62)      # keeps `excess` from overflowing
-        self.evictor.configure(policy, samples)
+        self.evictor.configure(policy, samples, databases)
         # Up to 10 linear, up to half a millisecond; then 15 % more for each step (evict.c).
         if tenacity >= 100:
             self.budget_ns = -1
@@ -449,6 +453,11 @@ cdef class MemoryLimit:
         if self.transit_depth:      # `excess` omits what the running transaction has allocated
             room -= self.transit + max(keyspace_bytes(self) - self.transit_base, 0)
         return room
+
+    @property
+    def cached_bytes(self):
+        """The part of this shard's counted memory that the policy may evict."""
+        return evictable_bytes(self)
 
     def room(self):
         """Bytes by which the server is below the limit; negative above it."""
