@@ -111,6 +111,7 @@ class Status:
     database: int = 0
     has_backlog: bool = False
     backlog_bytes: int = 0
+    spilled_bytes: int = 0  # the part of the backlog that is on disk
     good_replicas: int = 0
     acked_replicas: int = 0  # replicas with all writes so far; 0 unless `Describe` waited for those
     fsynced_replicas: int = 0  # the same, but only replicas that have fsynced them to their AOF
@@ -134,7 +135,7 @@ class Status:
 
         While replicas are connected, memory beyond `backlog_size` counts as their output.
         """
-        allocated = -(-self.backlog_bytes // BLOCK_BYTES) * BLOCK_BYTES
+        allocated = -((self.spilled_bytes - self.backlog_bytes) // BLOCK_BYTES) * BLOCK_BYTES
         excess = max(allocated - backlog_size, 0) if self.replicas or self.followers else 0
         return allocated - excess, excess
 

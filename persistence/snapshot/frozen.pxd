@@ -55,7 +55,7 @@ cdef struct Frozen:
     uint32_t *places            # owned: numbers of parts from 1 on, by address
     uint32_t mask
     size_t copied_bytes         # of parts that are not written yet
-    size_t length               # of a string
+    size_t length               # of a string; by its owner, the footprint of a `kept` collection
     Trailer trailer
     Compression compress
     bint kept                   # by its owner: the structure is ours, nobody else has it

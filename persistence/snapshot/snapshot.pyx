@@ -120,6 +120,7 @@ cdef struct Walk:
     uint64_t written            # keys
     uint64_t copies             # bytes of parts of frozen collections
     uint64_t held               # bytes of frozen strings that are only ours, but the first one's
+    uint64_t kept               # bytes of frozen collections that are only ours
     Held *databases             # owned
     uint64_t pending_max
     uint64_t piece_max          # written ahead of the walker before it is handed over
@@ -235,7 +236,7 @@ cdef void forget_structure(Walk *walk, Frozen *frozen) noexcept nogil:
 
 cdef inline uint64_t held_bytes(const Frozen *frozen) noexcept nogil:
     """What a string takes that is nobody else's by now."""
-    return frozen.length if frozen.kept else 0
+    return frozen.length if frozen.kept and frozen.type == TYPE_STRING else 0
 
 
 cdef void freeze(Walk *walk, Part *part, const Entry *entry) noexcept nogil:
@@ -260,6 +261,8 @@ cdef void end_frozen(Walk *walk) noexcept nogil:
         walk.last_frozen = NULL
     else:
         walk.held -= held_bytes(walk.frozen)
+    if frozen.type != TYPE_STRING:
+        walk.kept -= frozen.length
     if frozen.structure != NULL:
         forget_structure(walk, frozen)
     walk.copies -= frozen.copied_bytes
@@ -370,6 +373,9 @@ cdef bint on_keep_value(void *owner, const TypeHooks *hooks, EntryEncoding encod
             walk.held += held_bytes(frozen)
         return False
     frozen.hooks = hooks
+    if frozen.length == 0:
+        frozen.length = hooks.footprint(encoding, value)
+        walk.kept += frozen.length
     return True
 
 
@@ -693,7 +699,7 @@ cdef class Snapshot:
     @property
     def pending_bytes(self):
         """The memory it takes now."""
-        cdef uint64_t bytes = pending_of(&self.walk) + self.walk.touched_bytes
+        cdef uint64_t bytes = pending_of(&self.walk) + self.walk.touched_bytes + self.walk.kept
         cdef Held *held = self.walk.databases
         while held != NULL:
             bytes += held.database.pool.bytes if held.database.dropped else 0
@@ -738,15 +744,16 @@ cdef class Snapshot:
         """Raise AssertionError if an invariant of the frozen values is broken. O(their size)"""
         cdef const Frozen *frozen = self.walk.frozen
         cdef const Deferred *chunk = self.walk.deferred
-        cdef uint64_t copies = 0
+        cdef uint64_t copies = 0, kept = 0
         while chunk != NULL:
             copies += chunk.writer.text.out.used
             chunk = chunk.next
         while frozen != NULL:
             trailer_check(&frozen.trailer)
             copies += frozen.copied_bytes
+            kept += frozen.length if frozen.type != TYPE_STRING else 0
             frozen = frozen.next
-        if copies != self.walk.copies + self.walk.deferred_bytes:
+        if copies != self.walk.copies + self.walk.deferred_bytes or kept != self.walk.kept:
             raise AssertionError("the copied bytes are counted wrongly")
 
     def close(self):

@@ -15,6 +15,7 @@ cdef class Replica:
     cdef readonly bint closed
     cdef public bint receives_rdb       # once it has begun, a keep-alive newline would corrupt it
     cdef bint streams
+    cdef bint is_fetching               # its next bytes are being read from a spill file
     cdef public object cursor           # the offset sent so far; None: it needs no backlog
     cdef int64_t acked, fsynced
     # For replication/primary/confirmer:

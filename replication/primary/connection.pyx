@@ -21,6 +21,8 @@ from protocol.numbers cimport parse_int64
 cdef enum:
     COMMAND_BYTES_MAX = 64 << 10    # replicas send only acknowledgements
 
+cdef double KEEPALIVE_SECONDS_MAX = 3   # between the newlines of a replica that is loading
+
 # Copied out of the backlog ahead of what the socket takes.
 cdef Knob CHUNK_BYTES = knob("replica-send-bytes", 256 << 10, lowest=512)
 
@@ -88,6 +90,15 @@ cdef class Replica:
             self.flushed_bytes, self.flushed_at = flushed, now
         return now - max(self.full_since, self.flushed_at)
 
+    def is_stalled(self, double now, double seconds):
+        """Whether it has made no progress for so long. Loading its snapshot counts as progress."""
+        if self.state == "online" and self.acked < 0:
+            if now - self.acked_at <= max(seconds, KEEPALIVE_SECONDS_MAX):
+                return False
+            if not self.streams:
+                return True
+        return self.stalled_seconds(now) > seconds
+
     def status(self):
         return ReplicaStatus(
             client=self.request.client,
@@ -136,9 +147,24 @@ cdef class Replica:
         while self.streams and self.full_since is None and self.pending_bytes:
             assert backlog is not None
             assert self.cursor is not None
+            if self.is_fetching:
+                return
+            if self.cursor < backlog.memory_start:
+                self.is_fetching = True
+                self._owner.memory.read_spilled(self.cursor).add_done_callback(self._fetched)
+                return
             data = backlog.read(self.cursor, CHUNK_BYTES.value)
             self.cursor += len(data)
             self.send(data)
+
+    def _fetched(self, job):
+        self.is_fetching = False
+        if job.exception() is not None:
+            self._reject("Can't read the replica's output from disk (%s)", job.exception())
+        elif self.streams:
+            self.cursor += len(job.result())
+            self.send(job.result())
+            self._catch_up()
 
     def finish(self):
         """Close the connection once all output is sent."""

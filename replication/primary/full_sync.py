@@ -3,6 +3,11 @@
 The transfer goes at the pace of the slowest replica. If one stops reading for STALL_SECONDS, the
 others continue, and its data is buffered. That replica comes online once it has read the buffered
 data. It is disconnected if it exceeds its output buffer limit or times out first.
+
+When memory is short, the buffer moves to disk (replication/spill.py). If the shards then hold old
+values for this snapshot, it is *read ahead*: at the pace of the disk instead of the replicas, so
+that the shards finish early. Without a usable disk, the others wait for a replica that is behind,
+and it is dropped if it makes no progress.
 """
 
 from __future__ import annotations
@@ -12,19 +17,37 @@ import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder, Level
 from persistence.rdb.narrowing import narrowing
+from replication.backlog import Backlog
 from replication.history import Position, new_id
 from replication.primary.connection import Replica
-from replication.stream.snapshot import SyncError
+from replication.spill import Spill, SpillDisk
+from replication.stream.snapshot import CHUNK_BYTES, SyncError
 from replication.stream.source import Stream
 
 STALL_SECONDS: Final = 1.0
 BUFFERED_BYTES_MAX: Final = 256 * 1024 * 1024
 """The buffer limit for a stalled replica that has no hard output limit."""
+WINDOW_BYTES: Final = 8 << 20
+"""When memory is short, reading pauses while this much of the buffer is in memory."""
+COPIES_BYTES_MIN: Final = 2 << 20
+"""Unless the shards hold this much, reading ahead would free too little to be worth the disk."""
+NO_MEMORY: Final = "too little memory is left for its output"
 
 _log = logging.getLogger("shardis")
+
+
+@dataclass(slots=True)
+class Behind:
+    """A replica that gets its snapshot from the buffer."""
+
+    cursor: int
+    since: float
+    task: asyncio.Task[None]
 
 
 class FullSync:
@@ -35,20 +58,32 @@ class FullSync:
         replicas: list[Replica],
         position: Callable[[], Awaitable[Position]],
         hard_limit: Callable[[], int],
-        over_limit: Callable[[Replica], None],
+        drop: Callable[[str, Replica], None],
+        disk: SpillDisk,
+        on_growth: Callable[[], None],
         *,
         diskless: bool,
     ) -> None:
         self._replicas = replicas
         self._position = position  # called at the snapshot point, to get its ID and offset
         self._hard_limit = hard_limit  # returns the output buffer limit in bytes, or 0 for none
-        self._over_limit = over_limit  # disconnects a replica that has exceeded that limit
+        self._drop = drop  # see Replicas.drop_for
+        self._disk = disk
+        self._on_growth = on_growth  # must call `relieve`
+        self.spill = Spill(Backlog(0), disk, on_growth)  # the buffer
+        self._behind: dict[Replica, Behind] = {}
+        self._reads_ahead = False
         self.diskless = diskless
         self.changed = asyncio.Event()  # set when a replica disconnects or can take more data
 
     @property
     def replicas(self) -> list[Replica]:
         return [replica for replica in self._replicas if not replica.closed]
+
+    @property
+    def cursors(self) -> dict[Replica, int]:
+        """The next offset in the buffer of each replica that is behind."""
+        return {one: behind.cursor for one, behind in self._behind.items() if not one.closed}
 
     async def run(self, stream: Stream, *, record: bool) -> None:
         """Send the snapshot. Afterwards each replica is online, or its connection is closing.
@@ -68,8 +103,7 @@ class FullSync:
                 is_narrowed = self._replicas[0].request.handshake.wants_narrow_listpacks
                 marker = self._begin(None if is_narrowed else rdb.size)
                 async for chunk in narrowing(rdb) if is_narrowed else rdb:
-                    for replica in self.replicas:
-                        replica.send(chunk)
+                    self._send(chunk)
                     await self._wait_for_room()
         except (SyncError, OSError) as error:
             _log.warning("SYNC failed. BGSAVE for replication failed: %s", error)
@@ -102,29 +136,114 @@ class FullSync:
                 replica.send(b"$%d\r\n" % size)
         return marker
 
+    def _send(self, chunk: bytes) -> None:
+        """Send the next chunk to the replicas that can take it, and buffer it for the others."""
+        backlog, is_needed = self.spill.backlog, False
+        for replica in self.replicas:
+            if replica not in self._behind:
+                if replica.full_since is None:
+                    replica.send(chunk)
+                    continue
+                task = asyncio.ensure_future(self._catch_up(replica))
+                self._behind[replica] = Behind(backlog.end, replica.full_since, task)
+            is_needed = True
+        if is_needed:
+            backlog.append(chunk)
+            if (backlog.end - len(chunk)) // STEP_BYTES != backlog.end // STEP_BYTES:
+                self._on_growth()
+
+    async def _catch_up(self, replica: Replica) -> None:
+        """Send a replica what has been buffered for it, until it can take chunks directly again."""
+        backlog, behind = self.spill.backlog, self._behind[replica]
+        while not replica.closed and behind.cursor < backlog.end:
+            if replica.full_since is not None:
+                self.changed.clear()
+                await self.changed.wait()
+                continue
+            if behind.cursor >= backlog.memory_start:
+                data = backlog.read(behind.cursor, CHUNK_BYTES)
+            else:
+                try:
+                    data = await self.spill.read(behind.cursor)
+                except OSError as error:
+                    self._drop(f"can't read its snapshot from disk ({error})", replica)
+                    break
+            behind.cursor += len(data)
+            replica.send(data)
+            self._trim()
+        del self._behind[replica]
+        self._trim()
+
+    def _trim(self) -> None:
+        backlog = self.spill.backlog
+        backlog.trim(min(self.cursors.values(), default=backlog.end))
+        backlog.free_spares(CHUNK_BYTES)
+        self.spill.trim()
+        self.changed.set()
+
+    def relieve(self) -> None:
+        """If memory is short, move the buffer to disk, and take the shards' copies off them."""
+        is_short = PRESSURE.level >= Level.GIVE_BACK
+        if is_short and self.diskless and not self._reads_ahead and self._disk.is_usable:
+            self._reads_ahead = PRESSURE.held_bytes(Holder.SNAPSHOTS) >= COPIES_BYTES_MIN
+        if is_short or self._reads_ahead:
+            self.spill.write_until(self.spill.backlog.end)
+            self.changed.set()
+
+    def close(self) -> None:
+        for behind in self._behind.values():
+            behind.task.cancel()
+        self._behind.clear()
+        self.spill.close()
+        self.spill.backlog.trim(self.spill.backlog.end)  # without waiting for the garbage collector
+        self.spill.backlog.free_spares(0)
+
+    def _behind_since(self, replica: Replica) -> float | None:
+        return self._behind[replica].since if replica in self._behind else replica.full_since
+
     async def _wait_for_room(self) -> None:
+        """Return when the next chunk should be read from the shards."""
         await asyncio.sleep(0)  # let other tasks run, since reading the RDB may never block
-        while full := [one.full_since for one in self.replicas if one.full_since is not None]:
-            if len(full) < len(self.replicas) and time.monotonic() - max(full) > STALL_SECONDS:
-                for replica in self.replicas:
-                    if replica.buffered_bytes > (self._hard_limit() or BUFFERED_BYTES_MAX):
-                        self._over_limit(replica)
+        backlog, started = self.spill.backlog, time.monotonic()
+        while times := list(filter(None, map(self._behind_since, self.replicas))):
+            now, has_room = time.monotonic(), backlog.end - backlog.memory_start < WINDOW_BYTES
+            if self._reads_ahead and has_room:
                 return
+            if len(times) < len(self.replicas) and now - max(times) > STALL_SECONDS:
+                if has_room or PRESSURE.level < Level.HOLD_BACK:
+                    self._enforce_limit()
+                    return
+                if now - started > PRESSURE.stall_seconds and self._drop_stalled(now):
+                    continue
             self.changed.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(STALL_SECONDS):
                     await self.changed.wait()
 
+    def _enforce_limit(self) -> None:
+        backlog = self.spill.backlog
+        for replica, cursor in self.cursors.items():
+            held = backlog.end - max(cursor, backlog.memory_start) + replica.buffered_bytes
+            if held > (self._hard_limit() or BUFFERED_BYTES_MAX):
+                self._drop("", replica)
+
+    def _drop_stalled(self, now: float) -> bool:
+        """Drop the replicas that keep the others waiting, and return whether there were any."""
+        stalled = [one for one in self.replicas if one.is_stalled(now, PRESSURE.stall_seconds)]
+        for replica in stalled:
+            self._drop(NO_MEMORY, replica)
+        return bool(stalled)
+
     async def _end(self, marker: bytes) -> None:
-        """Send the EOF `marker`, and complete each replica's sync once its send buffer has room.
+        """Send the EOF `marker`, and complete each replica's sync once it has taken all the rest.
 
         The shards have already finished their snapshots.
         """
         sending = self.replicas
         for replica in sending:
             replica.state = "send_bulk"  # so that the next snapshot can begin
-            replica.send(marker)
-        while stalled := [one for one in sending if one.full_since is not None and not one.closed]:
+        self._send(marker)
+        while stalled := [one for one in sending if self._behind_since(one) and not one.closed]:
             self.changed.clear()
             self._complete([one for one in sending if one not in stalled], marker)
             sending = stalled

@@ -10,13 +10,15 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from actors.system.growth_guard import GrowthGuard
+from actors.ipc.pressure import STEP_BYTES
 from protocol.table import NativeTable
 from replication.backlog import BLOCK_BYTES
 from replication.history import History, Position
 from replication.primary.connection import Replica
 from replication.primary.full_sync import FullSync
 from replication.primary.lag import WriteLag
+from replication.primary.memory import CopyMemory
+from replication.spill import SpillDisk
 from replication.status import ANNOUNCE, SyncStats
 from replication.stream.source import Stream
 
@@ -52,6 +54,7 @@ class Replicas:
         settle: Callable[[], Awaitable[None]],
         on_change: Callable[[], None],
         lag: WriteLag,
+        disk: SpillDisk,
     ) -> None:
         self._lag = lag
         self.table = table
@@ -64,8 +67,9 @@ class Replicas:
         self.on_ack: Callable[[Replica], None] = lambda _: on_change()  # for each REPLCONF ACK
         # With min-sync-replicas, clients wait for the stream after this offset. Otherwise None.
         self.confirmed_offset: Callable[[], int | None] = lambda: None
-        self._untrimmed_bytes = 0
-        self._memory_guard = GrowthGuard()
+        self._untrimmed_bytes = self._unreported_bytes = 0
+        self._disk = disk
+        self.memory = CopyMemory(self, stream, disk)
         self.stats = SyncStats()
         self.is_chained = False  # this server is itself a replica, and passes its stream on
         self.all: tuple[Replica, ...] = ()  # including continuous backup clients (followers)
@@ -119,6 +123,14 @@ class Replicas:
         """
         alive = (one for one in self.all if one.silent_seconds < RELAY_SILENCE_SECONDS_MAX)
         return list(filter(None, (one.request.handshake.relay_id for one in alive)))
+
+    @property
+    def syncs(self) -> list[FullSync]:
+        return list(self._syncs)
+
+    @property
+    def backlog_size(self) -> int:
+        return int(self._settings["repl-backlog-size"])
 
     @property
     def sends_snapshot(self) -> bool:
@@ -286,7 +298,9 @@ class Replicas:
             group,
             partial(self._position, record),
             self._hard_limit,
-            self._drop_over_limit,
+            self.drop_for,
+            self._disk,
+            self.memory.relieve,
             diskless=filtered or self._is_diskless(group),
         )
         task = self._syncs[sync] = asyncio.ensure_future(sync.run(self._stream, record=record))
@@ -315,6 +329,7 @@ class Replicas:
 
     def _sync_ended(self, sync: FullSync, task: asyncio.Task[None]) -> None:
         del self._syncs[sync]
+        sync.close()
         if not task.cancelled() and task.exception() is not None:
             _log.error("The full sync failed", exc_info=task.exception())
             for replica in sync.replicas:
@@ -339,8 +354,11 @@ class Replicas:
                 self._enforce_limit(replica)
         self._untrimmed_bytes += len(data)
         if self._untrimmed_bytes >= BLOCK_BYTES:
-            self._enforce_memory_limit()
+            self._unreported_bytes += self._untrimmed_bytes
             self.trim()
+            if self._unreported_bytes >= STEP_BYTES:
+                self._unreported_bytes = 0
+                self.memory.relieve()
 
     def send_deferred(self) -> None:
         if self._deferral is not None:
@@ -376,22 +394,17 @@ class Replicas:
         confirmed = self.confirmed_offset()
         return replica.pending_bytes - (0 if confirmed is None else self.history.offset - confirmed)
 
-    def _enforce_memory_limit(self) -> None:
-        """Drop the replica that is furthest behind, if memory is running out because of it."""
-        slowest = max(self.all, key=self._limited_bytes, default=None)
-        held = self._limited_bytes(slowest) - self._settings["repl-backlog-size"] if slowest else 0
-        if self._memory_guard.is_exceeded(held) and slowest:
-            _log.warning("Replica %s: too little memory is left for its output", slowest.name)
-            self._drop_over_limit(slowest)
-
     def _enforce_limit(self, replica: Replica) -> None:
         _, soft, seconds = self._settings["client-output-buffer-limit"][REPLICA_CLASS]
         pending, now = self._limited_bytes(replica), time.monotonic()
         replica.over_soft_since = (replica.over_soft_since or now) if 0 < soft <= pending else None
         if 0 < self._hard_limit() <= pending or now - (replica.over_soft_since or now) > seconds:
-            self._drop_over_limit(replica)
+            self.drop_for("", replica)
 
-    def _drop_over_limit(self, replica: Replica) -> None:
+    def drop_for(self, shortage: str, replica: Replica) -> None:
+        """Drop a replica for its output. `shortage` is the reason, unless that is its limit."""
+        if shortage:
+            _log.warning("Replica %s: %s", replica.name, shortage)
         _log.warning(
             "Client %s scheduled to be closed ASAP for overcoming of output buffer limits.",
             replica.request.description,
@@ -405,6 +418,7 @@ class Replicas:
         Also send a keepalive newline to the replicas that are waiting for a snapshot.
         """
         now, timeout = time.monotonic(), self._settings["repl-timeout"]
+        self.memory.every_second()
         for replica in self.all:
             replica.report_activity(now - 1)
             self._enforce_limit(replica)

@@ -41,6 +41,7 @@ from replication.primary.waits import GETACK, ClientsLink, Waits
 from replication.process.primary_client import PrimaryClient
 from replication.process.progress import Progress
 from replication.replica.link import PrimaryLink
+from replication.spill import SpillDisk
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
 from router.worker.worker import Worker
@@ -80,6 +81,7 @@ class Replicator(Worker):
             self._settle,
             self._replicas_changed,
             self.lag,
+            SpillDisk(self.settings, lambda: boot.page.total("used_memory")),
         )
         self.replicas.stats = before.stats
         self.replicas.follower_seen_ms = before.follower_seen_ms
@@ -413,6 +415,7 @@ class Replicator(Worker):
             self.lag.reset()
         self.replicas.start_sync()
         self.replicas.trim()
+        self.replicas.memory.tick()
         if self._primary_client is not None:
             self._primary_client.refresh(self.history.database)
         self._ticks += 1
@@ -489,6 +492,7 @@ class Replicator(Worker):
             database=history.position.database,
             has_backlog=history.resumable,
             backlog_bytes=0 if history.backlog is None else history.backlog.size,
+            spilled_bytes=replicas.memory.spilled_bytes,
             good_replicas=replicas.good_count,
             acked_replicas=self.waits.count(self.waits.write_offset, fsynced=False)
             if drained

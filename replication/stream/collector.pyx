@@ -12,6 +12,7 @@ import socket
 from collections import deque
 from functools import partial
 
+from actors.ipc.pressure import PRESSURE, Level
 from replication.stream.endpoint import listen, read_wakeups
 from replication.stream.merger import Merger, StreamBroken
 from replication.stream.ring import Ring
@@ -45,6 +46,9 @@ LATE_POLLS_MAX = 5_000
 pipelines that are still unanswered is lost by that."""
 URGENT_POLLS_MAX = 500
 """The same while `is_urgent`. The stream then also stops waiting for that shard's transactions."""
+SHORT_POLLS_MAX = 50
+SHORT_BYTES_MIN = 4 << 20
+"""The same when memory is short, once so many bytes are queued."""
 GAP_SECONDS_MAX = 10.0
 """For the replicas to get the remaining writes after a shard's crash, if `outlasts_shards`.
 The stream ends sooner at a transaction that stays incomplete for URGENT_POLLS_MAX."""
@@ -74,6 +78,7 @@ cdef class Collector:
     cdef dict _rings            # by connection
     cdef object _drains         # (stamp, callback), oldest first
     cdef bint _has_new_ring
+    cdef bint _is_impatient     # memory was short during this stall; see SHORT_POLLS_MAX
     cdef bint _asleep, _wakeups_requested
     cdef bint _was_busy         # since the timer was set
     cdef uint64_t _blocked_on
@@ -206,16 +211,24 @@ cdef class Collector:
         cdef int64_t latest = self._rounds.latest(), admitted = self._rounds.admitted(self.shards)
         if admitted != self._admitted or admitted >= latest:
             self._admitted, self._late_polls = admitted, 0
+        self._check_memory()
         # A shard wakes us before it has marked its round as admitted. If that round has the only
         # open position, its records can overtake nothing, so a held reply need not wait for that.
         if latest == admitted + 1 and self.on_poll is not None:
             return latest
         polls_max = URGENT_POLLS_MAX if self.is_urgent else LATE_POLLS_MAX
-        return latest if self._late_polls > polls_max or self.has_gap else admitted
+        is_late = self._late_polls > polls_max or self._is_impatient
+        return latest if is_late or self.has_gap else admitted
 
     cdef bint _defers(self) except -1:
         is_late = max(self._late_polls, self._blocked_polls) > URGENT_POLLS_MAX
-        return self.is_urgent and is_late
+        return self.is_urgent and is_late or self._is_impatient
+
+    cdef _check_memory(self):
+        if max(self._late_polls, self._blocked_polls) <= SHORT_POLLS_MAX or self.is_urgent:
+            self._is_impatient = False
+        elif not self._is_impatient and self.merger.queued_bytes >= SHORT_BYTES_MIN:
+            self._is_impatient = PRESSURE.poll() >= Level.GIVE_BACK
 
     def _shards_are_alive(self):
         """A shard's connection closes before the router reaps it, and so before workers know."""

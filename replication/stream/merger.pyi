@@ -23,7 +23,8 @@ class Merger:
         """Return the next commands with stamps up to `limit`. O(bytes). Raises StreamBroken.
 
         Merging stops at a cross-shard transaction that still lacks some shard's writes. With
-        `defers`, it skips that transaction instead, and emits it once it is complete.
+        `defers`, it skips that transaction instead, and emits it once it is complete. A long queue
+        takes several calls; see `merged`.
         """
 
     def cursors(self) -> tuple[dict[int, int], dict[int, tuple[int, bool]]] | None:
@@ -46,6 +47,14 @@ class Merger:
     @property
     def merged(self) -> int:
         """The stamp up to which the last `merge` emitted or deferred every published write."""
+
+    @property
+    def queued_bytes(self) -> int:
+        """What the last `merge` left queued, except each ring's largest record."""
+
+    @property
+    def emitted_bytes(self) -> int:
+        """The total length of what `merge` has returned."""
 
     @property
     def blocked_on(self) -> int:

@@ -18,6 +18,7 @@ Contract
    releases them once a participant has died. So nothing passes one unless `shards_are_alive` is
    still true after the rings were read.
 6. Other records are copied without parsing. The output never ends inside a transaction.
+7. A long queue goes out over several calls, so that it is never in memory twice.
 """
 
 cimport cython
@@ -30,6 +31,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.bundles cimport BUNDLE_BIT
 from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport Knob, knob, observed
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport Span
@@ -42,13 +44,16 @@ from shards.lane.records cimport (
     read_select,
 )
 from shards.memory.moves cimport (
-    MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, moved_to_bytes,
+    MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, moved_to_bytes, release_range,
 )
 
 cdef enum:
     QUEUE_BYTES_MAX = 512 << 20     # held up in all queues, besides the largest record of each
     MARK_BYTES = 23                 # up to its arguments
     KEEP_BYTES = 1 << 20            # a larger buffer is freed when it is empty
+
+# What one merge emits beyond the bytes that it has read.
+cdef Knob CATCH_UP_BYTES = knob("merge-catch-up-bytes", 2 << 20, lowest=1024)
 
 cdef struct Arguments:              # of one key, in RESP
     const char *data
@@ -70,6 +75,7 @@ cdef class Queue:
     cdef size_t end             # of the last complete frame
     cdef int64_t last_stamp     # no unread frame has a lower one
     cdef size_t largest
+    cdef size_t released        # the pages before this offset have been returned
     cdef bint closed
 
     def __dealloc__(self):
@@ -90,7 +96,11 @@ cdef class Queue:
         if self.start > self.frames.used // 2:
             buffer_discard(&self.frames, self.start)
             self.end -= self.start
-            self.start = 0
+            self.start = self.released = 0
+        elif self.start - self.released >= MOVE_BYTES_MIN:
+            release_range(
+                self.frames.data, self.frames.data + self.released, self.frames.data + self.start)
+            self.released = self.start
         if self.frames.used == 0 and self.frames.size > KEEP_BYTES:
             buffer_free(&self.frames)
 
@@ -180,6 +190,8 @@ cdef class Merger:
     cdef int64_t database       # selected in the stream; -1: unknown
     cdef size_t commands        # written of the current transaction
     cdef size_t queue_bytes_max
+    cdef size_t out_bytes_max   # in this merge
+    cdef readonly size_t queued_bytes, emitted_bytes
     cdef readonly int64_t merged
     cdef readonly uint64_t blocked_on
     cdef readonly bint idle
@@ -245,6 +257,7 @@ cdef class Merger:
         cdef size_t queued = 0
         self.idle = True
         self.merged = INT64_MAX
+        self.out_bytes_max = CATCH_UP_BYTES.value
         for queue in self.queues:
             if not self._read(queue):
                 limit = min(limit, queue.last_stamp)
@@ -266,6 +279,8 @@ cdef class Merger:
             if queue.closed and queue.start == queue.end:
                 self.queues.remove(queue)
         self.idle &= self.merged == INT64_MAX
+        self.queued_bytes = queued
+        self.emitted_bytes += self.out.used
         if queued > self.queue_bytes_max:
             raise StreamBroken("too many writes are queued behind a slow shard")
         data = moved_to_bytes(self.out.data, self.out.used)
@@ -293,11 +308,14 @@ cdef class Merger:
         """Empty a ring. Return whether it had all of its shard's records."""
         cdef uint64_t state = load_acquire(&queue.ring.view.shared.state)   # before the bytes
         cdef const Frame *frame
+        cdef size_t n
         if state == RING_OVERFLOWED:
             raise StreamBroken("the replicator fell too far behind a shard")
         queue.closed = state == RING_CLOSED
-        if queue.ring.read_into(&queue.frames):
+        n = queue.ring.read_into(&queue.frames)
+        if n:
             self.idle = False
+            self.out_bytes_max += n
         while queue.frames.used - queue.end >= sizeof(Frame):
             frame = <const Frame *>(queue.frames.data + queue.end)
             if queue.frames.used - queue.end - sizeof(Frame) < frame.length:
@@ -354,6 +372,9 @@ cdef class Merger:
                     second = stamp
             if lowest > limit or lowest == INT64_MAX:
                 return 0
+            if observed(self.out.used >= self.out_bytes_max, CATCH_UP_BYTES) and (
+                    self.defers or not (self.keeps_cursors and self.taken)):    # contract 4
+                return 0
             if unlikely(is_part(first.head())):
                 queue = self._break_tie(first) if second == lowest else first
                 if not (self._take_bundled(queue, limit) if is_bundled(queue.head())
@@ -364,6 +385,8 @@ cdef class Merger:
             while first.stamp() <= second and likely(not is_part(first.head())):
                 self._emit_plain(first.head())
                 first.pop()
+                if unlikely(self.out.used >= self.out_bytes_max):
+                    break
 
     cdef PendingCommit _transaction_at(self, const Frame *frame):
         """None unless the frame is a part with commands that have not gone out."""

@@ -31,6 +31,17 @@ class Producer:
     def flush(self) -> bool:
         """Move spilled bytes into the ring buffer, and return whether all of them fit."""
 
+    @property
+    def spilled_bytes(self) -> int:
+        """What waits for room in the ring buffer, except the largest record."""
+
+    @property
+    def read_bytes(self) -> int:
+        """How much the replicator has taken from the ring buffer so far."""
+
+    def overflow(self) -> None:
+        """Discard all records, which breaks the replication stream."""
+
     def close(self) -> None:
         """Stop recording, and mark the ring buffer as closed unless it is missing records."""
 

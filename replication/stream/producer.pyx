@@ -167,6 +167,21 @@ cdef class Producer:
             wake(&self.output)
         return self.output.spill.used == 0
 
+    @property
+    def spilled_bytes(self):
+        """What waits for room in the ring, except the largest record."""
+        cdef size_t waiting = self.output.spill.used - self.output.flushed
+        return waiting - min(waiting, self.output.largest)
+
+    @property
+    def read_bytes(self):
+        return load_acquire(&self.output.ring.shared.read)
+
+    def overflow(self):
+        """Discard all records, as beyond the spill limit."""
+        end_spill(&self.output, RING_OVERFLOWED)
+        wake(&self.output)
+
     def close(self):
         self.detach()
         if self.output.ring.shared.state == RING_CURRENT:

@@ -71,6 +71,20 @@ class Stream:
         """
         return self.collector is not None and self.collector.has_gap
 
+    @property
+    def queued_bytes(self) -> int:
+        """The writes that wait behind a slow shard, except each shard's largest."""
+        return 0 if self.collector is None else self.collector.merger.queued_bytes
+
+    @property
+    def emitted_bytes(self) -> int:
+        """A counter that grows while the merger makes progress."""
+        return 0 if self.collector is None else self.collector.merger.emitted_bytes
+
+    def shed(self) -> None:
+        """End the stream, to free `queued_bytes`."""
+        self._break("too little memory is left for the writes that are queued behind a slow shard")
+
     async def start(self) -> None:
         """Make all shards record their writes for the replication stream.
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -25,7 +24,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.messages import Reload, Save, Snapshots
-from actors.system.growth_guard import GrowthGuard
 from persistence.aof.log_layout import root_in
 from persistence.aof.recency import UNLOGGED, aof_ends
 from persistence.files.layout import ranges_in
@@ -39,6 +37,7 @@ from persistence.snapshot.snapshot_file import SnapshotFile
 from protocol.knobs import knob
 from protocol.slots import SLOTS
 from protocol.version import REDIS_VERSION
+from shards.durability.snapshot_memory import SnapshotMemory
 from shards.execution.batch.executor import Executor
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.pace import DEMAND, Pace
@@ -57,10 +56,6 @@ EXPORT_BACKLOG_BYTES: Final = 256 << 20
 
 It is raised to half the shard's used memory if that is more.
 """
-NO_MEMORY: Final = (
-    "too little memory is left for the keys that clients have changed meanwhile. "
-    "If this recurs, set repl-diskless-sync no, or lower maxmemory"
-)
 
 logger = logging.getLogger("shardis")
 
@@ -314,9 +309,10 @@ class Saving:
 
     async def _write(self, snapshot: Snapshot, file: SnapshotFile, kept: bool) -> dict[str, Any]:
         problem = ""
+        memory = SnapshotMemory(snapshot, file, WAITING_BYTES_MAX)
         try:
-            await self._walk(snapshot, file, kept)
-            await _until_idle(file)
+            await self._walk(snapshot, file, kept, memory)
+            await _until_idle(file, memory.check)
             file.raise_if_failed()
         except OSError as error:
             problem = error.strerror or str(error)
@@ -327,6 +323,7 @@ class Saving:
             problem = "aborted"
         finally:
             snapshot.close()
+            memory.close()
             if self.snapshot is snapshot:
                 self.snapshot = None
             if problem:
@@ -339,15 +336,14 @@ class Saving:
             file.close()
         return {"error": problem, "bytes": file.written, "copied": snapshot.copied_bytes}
 
-    async def _walk(self, snapshot: Snapshot, file: SnapshotFile, kept: bool) -> None:
+    async def _walk(
+        self, snapshot: Snapshot, file: SnapshotFile, kept: bool, memory: SnapshotMemory
+    ) -> None:
         pace, step_us = self.pace, UNSERVED_STEP_US if kept else STEP_US
         pace.skip()
         delayed = 0  # keys for which rdb-key-save-delay has been spent
-        guard = GrowthGuard()
         while True:
-            # Writes wait for a slow disk, but never for a slow replica.
-            if file.is_socket and guard.is_exceeded(file.waiting + snapshot.pending_bytes):
-                raise OSError(errno.ENOMEM, NO_MEMORY)
+            memory.check()
             file.gentle = DEMAND.is_busy() and not kept
             if file.waiting > WAITING_BYTES_MAX:
                 await asyncio.sleep(LOOK_SECONDS)
@@ -431,9 +427,10 @@ def _cancel(task: asyncio.Task[dict[str, Any]]) -> None:
         task.cancel()
 
 
-async def _until_idle(file: SnapshotFile) -> None:
+async def _until_idle(file: SnapshotFile, check: Callable[[], None] = lambda: None) -> None:
     """Wait until all queued data is on disk, or has been discarded."""
-    while file.is_busy:  # noqa: ASYNC110  a thread of low priority must not take the GIL to tell
+    while file.is_busy:  # a thread of low priority must not take the GIL to tell
+        check()
         await asyncio.sleep(LOOK_SECONDS)
 
 

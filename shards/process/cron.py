@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import time
+from collections.abc import Callable
 
 from actors.ipc.boot import Boot
 from actors.ipc.zmtp import trim_links
@@ -75,6 +76,7 @@ class Cron:
         self.keyspace = self.runner.keyspace
         self.expire_cycle_us = 0
         self.cron_us = 0
+        self.on_tick: Callable[[], None] = lambda: None
         self.expiry_pace = Pace(EXPIRE_SHARE)
         self.eviction_pace = Pace(EVICTION_SHARE)
         self.purge_pace = Pace()
@@ -120,6 +122,7 @@ class Cron:
             self.executor.sweep_tracking()
         self._warn_of_field_ttls()
         self.appendonly.cron()
+        self.on_tick()
         self.surveying.cron()
         if not self.is_purging:
             self.purge_pace.skip()

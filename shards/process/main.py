@@ -248,6 +248,7 @@ class ShardProcess:
             self.port,
             self.compactor,
         )
+        self.cron.on_tick = self.recording.report_memory
         self.config = LiveConfig(
             boot,
             self.executor,
