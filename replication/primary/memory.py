@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from replication.primary.replicas import Replicas
 
 TAIL_BYTES: Final = 4 << 20
-"""The newest part of the stream stays in memory, so a replica that keeps up never needs the disk."""
+"""The newest part of the stream stays in memory, so a replica that keeps up needs no disk."""
 SPARE_BYTES: Final = 1 << 20
 MERGER_STALL_SECONDS: Final = 10.0
 """Dropping the merger's writes costs every replica a full sync, so a slow shard gets longer."""
