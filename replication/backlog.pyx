@@ -136,7 +136,8 @@ cdef class Backlog:
         del self.spares[kept_bytes // SEGMENT.value:]
 
     def check(self):
-        assert list(self.segments) == list(range(self.first, self.end, SEGMENT.value))
-        assert self.start - SEGMENT.value < self.first <= self.end and self.start <= self.end
-        assert (len(self.spares) - 1) * SEGMENT.value < SPARE_BYTES_MAX
+        cdef int64_t size = SEGMENT.value
+        assert list(self.segments) == list(range(self.first, self.end, size))
+        assert self.start - size < self.first <= self.end and self.start <= self.end
+        assert (len(self.spares) - 1) * size < SPARE_BYTES_MAX
         assert not {id(one) for one in self.spares} & {id(one) for one in self.segments.values()}

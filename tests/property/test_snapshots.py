@@ -186,6 +186,20 @@ def test_a_long_string_is_written_in_pieces_as_it_was(change: list[str], steps: 
     assert digest(load(b"".join(pieces), preamble=True)) == wanted
 
 
+def test_replaced_collections_count_as_the_snapshots_memory() -> None:
+    shard = Shard()
+    for key in range(5):
+        shard.call("RPUSH", key, *[bytes(1000)] * 1000)
+    snapshot = Snapshot(shard.keyspace, len)
+    for key in range(5):
+        shard.call("SET", key, "small")
+        snapshot.check()
+    assert 5_000_000 < snapshot.pending_bytes < 7_000_000
+    while not snapshot.step(1):
+        snapshot.check()
+    assert snapshot.pending_bytes == 0
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_a_long_string_may_change_anywhere_while_it_is_written(seed: int) -> None:
     """A snapshot saves a long string as it was when the snapshot began.

@@ -39,8 +39,8 @@ OPERATIONS = [
     ),
     *files(
         "integration/replication",
-        """health hung_disk incomplete_aof memory other_settings roles serving slow_links
-        stopped_link""",
+        """full_primary health hung_disk incomplete_aof memory other_settings roles serving
+        slow_links stopped_link""",
     ),
     *files("bus", "failover process rebalance_databases replicated_migrations"),
     *files("node", "data_path"),

@@ -187,13 +187,15 @@ def test_a_replica_may_lag_by_more_than_is_free(kind):
         await_buffers_gone(primary.server)
 
 
-def test_a_frozen_replica_is_dropped_at_its_output_limit_and_its_memory_returns():
+@pytest.mark.parametrize("reaches_limit", [False, True])
+def test_the_memory_of_a_dropped_replica_returns(reaches_limit):
     with full_primary() as primary, ManualReplica(primary.server, "capa", "eof") as frozen:
         assert frozen.psync() == "+FULLRESYNC"
         frozen.read_diskless_rdb()
         frozen.ack()
         free = primary.free
-        primary.write(270 * MB, 150 * MB)
+        primary.write(270 * MB if reaches_limit else 0.7 * free, 150 * MB)
+        assert call(primary.server, "CLIENT", "KILL", "TYPE", "replica") == b":%d\r\n" % (not reaches_limit)
         await_info(primary.server, connected_slaves=0)
         primary.await_return(free)
         await_buffers_gone(primary.server)

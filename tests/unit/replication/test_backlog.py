@@ -25,3 +25,5 @@ def test_the_backlog_agrees_with_a_plain_string() -> None:
 def test_memory_is_reported_in_whole_blocks() -> None:
     for size, blocks in ((0, 0), (1, 1), (BLOCK_BYTES, 1), (BLOCK_BYTES + 1, 2)):
         assert Status(backlog_bytes=size).buffer_bytes(BLOCK_BYTES) == (blocks * BLOCK_BYTES, 0)
+        spilled = Status(backlog_bytes=size + 12345, spilled_bytes=12345)
+        assert spilled.buffer_bytes(BLOCK_BYTES) == (blocks * BLOCK_BYTES, 0)

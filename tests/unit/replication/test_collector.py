@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from actors.ipc.pressure import PRESSURE, Level
 from actors.ipc.rounds import Rounds
 from replication.stream import collector
 from replication.stream.collector import Collector
@@ -143,3 +144,26 @@ def test_a_drain_that_waits_for_a_shard_is_polled_often(rig: Rig) -> None:
     assert rig.emitted == command
     drained.assert_called_once()
     assert rig.poll_after(2000) == SLOW
+
+
+@pytest.mark.parametrize(
+    ("level", "megabytes", "waits"),
+    [(Level.AMPLE, 12, True), (Level.GIVE_BACK, 3, True), (Level.GIVE_BACK, 12, False)],
+)
+def test_a_shortage_of_memory_ends_the_wait_for_a_slow_shard(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, level: Level, megabytes: int, waits: bool
+) -> None:
+    monkeypatch.setattr(PRESSURE, "poll", lambda: level)
+    rig.rounds.latest.return_value, rig.rounds.admitted.return_value = 9, 0
+    rig.emitted.clear()
+    written = b""
+    for _ in range(megabytes):
+        written += b"".join(rig.write(100_000, stamp=9) for _ in range(10))
+        rig.fire()
+    assert not rig.emitted
+    for _ in range(2 * collector.SHORT_POLLS_MAX):
+        before = len(rig.emitted)
+        rig.fire()
+        rig.collector.merger.check()
+        assert len(rig.emitted) - before < 3 << 20  # or the queue would be in memory twice
+    assert rig.emitted == (b"" if waits else written)
