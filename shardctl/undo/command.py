@@ -280,7 +280,7 @@ def _restore(
                     raise_if_server_wide(error)
                     if not _is_defined(client, command, error):
                         result.reject(label, error)
-                        continue
+                    continue  # the receipt holds only what was written
                 if command[:3] != ["FUNCTION", "LOAD", "REPLACE"]:  # --overwrite always does that
                     defined.append(line(command))
             operation.run(client, result, defined)

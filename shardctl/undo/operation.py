@@ -105,8 +105,10 @@ class Operation:
                 one.renumber(ids)
                 self._unwritten.append(receipt.ids_line(ids))
             compare(client, one, policy)
-            if present := one.equal + list(one.renamed.keys() - one.keys):
-                self._unwritten.append(receipt.keys_line(present))
+            # A key that is merely unchanged stays out of the receipt, as it may be lost later.
+            advanced = {ids.counter for ids in one.renumberings}.intersection(one.equal)
+            if settled := advanced | (one.renamed.keys() - one.keys):
+                self._unwritten.append(receipt.keys_line(settled))
         known = {each.counter for one in self.transfers for each in one.renumberings}
         for counter in set(policy.counters) - known:
             raise UndoError(f"the backup has no counter {text_of(counter)!r} such as 'jobs:id'")

@@ -13,6 +13,9 @@ ID identifies a point in time, one of its databases, and the target database. PO
 database's sorted keys. NAME is a digest of a key's name on the server, which may start with the
 PREFIX of --rename-conflicts. A key with "-" was not written, and one with "~" was merged in part.
 
+A key is resolved once it has been written, or the operator has chosen to keep the server's value
+beside a renamed copy. A key that a run only found unchanged is not.
+
 Lines are only ever added. A run with --again ignores them, and leaves them valid for later runs.
 """
 

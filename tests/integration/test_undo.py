@@ -184,7 +184,7 @@ def test_conflicts_are_named_before_the_question_and_fail_the_command(scene):
         assert "renamed 1," in scene.undo("--rename-conflicts", "old:", *again)
     assert [scene.client.lrange(key, 0, -1) for key in ("old:queue", "queue")] == [[*"ab"], ["c"]]
     scene.send("RPUSH old:queue d")
-    assert "resolved 3 keys" in scene.undo("--rename-conflicts", "old:")
+    assert "resolved 2 keys" in scene.undo("--rename-conflicts", "old:")
     assert "'old:queue' is taken" in scene.undo("--rename-conflicts", "old:", "--again", code=1)
 
 
@@ -726,14 +726,44 @@ def test_a_rerun_touches_only_the_unresolved_keys(scene, monkeypatch, way, optio
             patch.setattr(staging, "spare_databases", lambda *_: [])
         before(patch, click, "confirm", lambda *_: scene.send("RPUSH late b"))
         scene.undo(code=1)
-    scene.send("DEL done job same; INCR n")
-    assert "resolved 4 keys" in scene.undo(option)
+    scene.send("DEL done job; INCR n")
+    assert "resolved 3 keys" in scene.undo(option)
     expected = ["a", "b"] if option == "--merge" else ["a"]
     assert scene.client.lpop("queue", 9) == scene.client.lpop("late", 9) == expected
     assert "Restored 0 keys, kept 6," in scene.undo(option)
-    assert (scene.databases(), scene.client.get("n")) == ({"db0": 1}, "2")
+    assert (scene.client.mget("n", "same"), scene.databases()) == (["2", "1"], {"db0": 2})
     scene.undo("--again", "--overwrite")
     assert scene.databases() == {"db0": 6}
+
+
+@pytest.mark.parametrize("way", ["move", "swap", "batches", "in place"])
+@pytest.mark.parametrize("options", [(), ("--overwrite",), ("--rename-conflicts", "old:")])
+def test_keys_that_a_run_found_unchanged_are_restored_once_they_are_lost(
+    scene, monkeypatch, way, options
+):
+    monkeypatch.setattr(staging, "SWAP_ABOVE_KEYS", 0 if way == "swap" else 10_000)
+    if way == "batches":
+        monkeypatch.setattr(staging, "COMMIT_MOVES_MAX", 0)
+    elif way == "in place":
+        monkeypatch.setattr(staging, "spare_databases", lambda *_: [])
+    keys = [f"user:{number}" for number in range(100)]
+    scene.flush_after("; ".join(f"SET {key} 1" for key in keys))
+    scene.client.mset(dict.fromkeys(keys[30:], 1))
+    words = "--match", "user:*", *options
+    assert "Restored 30 keys, kept 70," in scene.undo(*words)
+    scene.client.delete(*keys[29:])
+    assert "Restored 70 keys, kept 30," in scene.undo(*words)
+    assert [key for key in keys if not scene.client.exists(key)] == [keys[29]]
+
+
+def test_an_alias_that_a_run_found_unchanged_is_restored_once_it_is_lost(scene):
+    definitions = "FT.CREATE i SCHEMA n NUMERIC; FT.ALIASADD current i"
+    scene.flush_after(f"{definitions}; SET k 1")
+    scene.send(definitions)
+    scene.undo()
+    scene.send("FT.ALIASDEL current")
+    scene.undo()
+    assert scene.client.execute_command("FT.ALIASDEL", "current")
 
 
 def test_a_receipt_holds_after_keys_expire_and_after_a_failover(scene):
