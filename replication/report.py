@@ -100,8 +100,8 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
         fields.append(("sentinel_state", state.sentinel_state))
     fields += [(name, _one_line(value)) for name, value in state.member_fields]
     if status.followers or (status.follower_seen_ms and state.primary is None):
-        # With nothing to restore, the age counts from the epoch, and so exceeds every threshold.
-        age = max(int(time.time() - status.backup_ms / 1000), 0)
+        # With nothing to restore, the age is how long a follower has had to store something.
+        age = max(int(time.time() - (status.backup_ms or status.follower_seen_ms) / 1000), 0)
         fields += [("backup_followers", status.followers), ("backup_age_seconds", age)]
         fields.append(("backup_restorable", int(status.backup_ms > 0)))
     if state.lost_replicas:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import threading
+import time
 
 import pytest
 
@@ -137,9 +138,10 @@ def test_a_refused_follower_leaves_no_trace_and_a_refusing_store_raises_the_age(
         raise StoreError("Access Denied")
 
     monkeypatch.setattr(DirectoryStore, "put", refuse)
+    began = time.time()
     with following(server.port, archive, tmp_path):
-        until(lambda: int(info(server).get("backup_age_seconds", 0)) >= 1)
-        assert int(info(server)["backup_age_seconds"]) > 365 * 86_400
+        until(lambda: int(info(server).get("backup_age_seconds", 0)) >= 2)
+        assert int(info(server)["backup_age_seconds"]) <= time.time() - began + 1
         assert info(server)["backup_restorable"] == "0"
     assert full_syncs(server) == 0
 
