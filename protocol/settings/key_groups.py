@@ -28,6 +28,8 @@ COLONS_MAX: Final = 64
 ENCODED_BYTES_MAX: Final = 900
 """Keeps the encoded rules within one line of an AOF manifest, which Redis limits to 1024 bytes."""
 NONE: Final = "none"
+RULES_KEPT: Final = "The key groups that were learned for the split are stored, and stay in effect."
+"""Ends the error of a resize that failed after it had changed the rules."""
 UNQUOTED: Final = re.compile(rb"[!#-&(-\[\]-~]+")
 
 COLON: Final = b":"

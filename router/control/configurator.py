@@ -13,6 +13,7 @@ from actors.system.descriptors import fit_maxclients
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files.ownership import DirectoryInUse
 from protocol.errors import CommandError
+from protocol.settings.key_groups import RULES_KEPT
 from protocol.settings.words import text_of
 from router.acl.saving import require_users
 from router.acl.users import Acl
@@ -106,8 +107,24 @@ class Configurator:
         `local` means that the client is on this machine, and `in_exec` that it is running an EXEC.
         `keeps_users` marks the group's values, whose requirepass does not change the default user's
         password. Raises SetError.
+
+        Key groups that are learned for a split stay even if it then fails, and the error says so.
         """
-        await self._admit(pairs, local, in_exec)
+        has_learned = False
+        try:
+            if count := await self._admit(pairs, local, in_exec):
+                has_learned = await self.placement.prepare(count)
+            if has_learned:  # keys have changed their slots
+                await self._admit(pairs, local, in_exec)
+            await self._apply(pairs, local, in_exec, keeps_users)
+        except SetError as error:
+            if has_learned:
+                raise SetError(f"{str(error).removesuffix('.')}. {RULES_KEPT}") from None
+            raise
+
+    async def _apply(
+        self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool, keeps_users: bool
+    ) -> None:
         # Changes run one at a time, so that all processes see them in the same order.
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):
@@ -190,17 +207,20 @@ class Configurator:
                 self.resizer.forget_choice()
                 raise
 
-    async def _admit(self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool) -> None:
-        """Raise SetError if a new shard count does not fit. Takes no lock, as it is O(keys)."""
+    async def _admit(self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool) -> int:
+        """Return the new shard count in `pairs`, or 0. Raises SetError if it does not fit.
+
+        This takes no lock, as it is O(keys).
+        """
         if any(name.lower() == b"shards" for name, _ in pairs):
             count = self._check(pairs, local, in_exec).get("shards", AUTO)
             try:
                 if count not in (AUTO, self.config["shards"]):
                     await self.resizer.admit(count)
-                    if await self.placement.prepare(count):  # keys have changed their slots
-                        await self.resizer.admit(count)
+                    return int(count)
             except ResizeError as error:
                 raise set_failed("shards", str(error)) from None
+        return 0
 
     def _check(
         self,

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from protocol.settings.key_groups import RULES_KEPT
 from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
@@ -74,10 +75,14 @@ def shards(
             found = _figures(client)
             if not (refusal := found.get("problem")) or refusal not in str(error):
                 raise
+            has_learned = str(error).endswith(RULES_KEPT)
             if as_json:
-                print_json({**found, "error": refusal, "moves": []})
+                print_json({**found, "error": refusal, "moves": [], "learned_rules": has_learned})
             else:
-                click.echo(f"Nothing was changed: {refusal}", err=True)
+                outcome = "No shard was added" if has_learned else "Nothing was changed"
+                click.echo(f"{outcome}: {refusal}", err=True)
+                if has_learned:
+                    click.echo(f"{RULES_KEPT}\n{learned_rules(client)}".rstrip(), err=True)
                 if "restart the server" in refusal:
                     click.echo("To resize by a restart, add --restart.", err=True)
             click.get_current_context().exit(EXIT_NO)

@@ -2,14 +2,21 @@
 
 import contextlib
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from random import Random
 
 import pytest
 
+from protocol.settings.key_groups import RULES_KEPT
+from router.control.shape.placement import TICK_SECONDS, TICKS
+from tests.integration.test_memory_limit import counted, limit
 from tests.support.durable import LOGGED, ours, started
 from tests.support.key_groups import fill, rules_of, sample_data
+from tests.support.patience import until
 from tests.support.replicas import PATIENCE_SECONDS, call, info
 from tests.support.resp_client import integer
+from tests.support.servers import free_port
 from tests.support.shardctl import shardctl
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -68,6 +75,38 @@ def test_a_split_by_restart_shows_the_rules_or_the_warning(own_server, rules):
     assert done.returncode == 0, done
     assert ("key-group shop:mail: 2  (learned)" in done.stdout) == (rules == "auto")
     assert ("would depend on other shards" in done.stderr) == (rules == "none")
+
+
+def test_a_refusal_says_whether_learned_rules_were_stored(own_server):
+    server, random = own_server(shards=1, workers=1), Random(1)
+    words = [random.randbytes(4).hex() for _ in range(10_000)]
+    with server.client(PATIENCE_SECONDS) as client, ThreadPoolExecutor(1) as pool:
+        client.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")  # it grows when it is split
+        client.pipeline(
+            ("HSET", f"d{number}", "t", " ".join(random.choices(words, k=30)))
+            for number in range(2000)
+        )
+        client.call("FT.SEARCH", "i", "*")
+        with cache_beside_queue(server):
+            adding = pool.submit(shardctl, server, "shards", "add")
+            until(lambda: b"cmd=config|set" in client.call("CLIENT", "LIST"))
+            time.sleep(TICKS * TICK_SECONDS / 2)  # admitted, and now sampling the traffic
+            limit(client, "allkeys-lru", counted(client) // 20)
+            done, rules = adding.result(), rules_of(server)
+            again = shardctl(server, "shards", "add")
+    assert (done.returncode, again.returncode) == (1, 1)
+    assert done.stderr.startswith("No shard was added: not enough unused maxmemory")
+    assert "key-group shop:mail: 2  (learned)" in done.stderr
+    assert again.stderr.startswith("Nothing was changed")
+    assert rules_of(server) == rules
+
+
+def test_another_directives_failure_says_that_learned_rules_were_stored(own_server):
+    server = own_server(shards=1, workers=1)
+    with cache_beside_queue(server):
+        reply = call(server, "CONFIG", "SET", "shards", 2, "tls-port", free_port())
+    assert reply.startswith(b"-ERR CONFIG SET failed")
+    assert reply.endswith(f"{RULES_KEPT}\r\n".encode())
 
 
 def test_the_operators_rules_and_count_stand_despite_a_warning(tmp_path):
