@@ -39,7 +39,7 @@ PY = $(shell cat .stamps/python)
 ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help build probes serve man docs reference release image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
+.PHONY: help build probes serve man docs reference release constraints image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
 .PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 define HELP
@@ -70,6 +70,7 @@ docs              Build the manual as a website, in build/docs
 man               Build the man pages, in build/man
 reference         Regenerate docs/reference
 release           Build an sdist and a wheel, in dist
+constraints       Pin the image's dependencies to their newest permitted versions
 image             Build the Docker image, named IMAGE
 chart             Package the Helm chart, in dist
 clean             Delete everything that was built, and .venv
@@ -100,6 +101,10 @@ reference: $(BUILT)
 release: .stamps/release
 	@$(PY) -m scripts.release dist
 	@ls dist/*
+
+constraints: .stamps/test
+	@$(PY) -m uv pip compile -q pyproject.toml --extra s3 --extra build --universal --python-version 3.11 \
+		--upgrade --no-annotate --custom-compile-command "make constraints" -o deploy/docker/constraints.txt
 
 image:
 	docker build -f deploy/docker/Dockerfile -t $(IMAGE) .

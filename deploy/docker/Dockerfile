@@ -10,7 +10,12 @@ RUN apt-get update \
 WORKDIR /source
 COPY . .
 ENV SHARDIS_OPTIMIZE_ALL=1
-RUN python -m venv /opt/shardis && /opt/shardis/bin/pip install --no-cache-dir ".[s3]"
+# constraints.txt pins every dependency. pip would ignore it in an isolated build.
+ENV PIP_CONSTRAINT=/source/deploy/docker/constraints.txt PIP_NO_CACHE_DIR=1
+RUN pip install $(python scripts/dependencies.py --only build) \
+    && pip wheel --no-build-isolation --no-deps --wheel-dir /wheel . \
+    && python -m venv /opt/shardis \
+    && /opt/shardis/bin/pip install "$(echo /wheel/*.whl)[s3]"
 
 FROM python:${PYTHON}-slim
 RUN useradd --system --uid 999 --home-dir /data --shell /usr/sbin/nologin shardis \

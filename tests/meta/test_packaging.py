@@ -22,8 +22,10 @@ from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
-from scripts import oracles
+from scripts import oracles, try_installed
 from scripts.extensions import SHARED_UTILITY
 from tests.meta.sources import PROJECT, ROOT, modules, tracked
 from tests.support.installing import install_packages
@@ -179,6 +181,29 @@ def test_a_program_starts_a_server_and_stops_it(
     environment: Environment, application: Path
 ) -> None:
     assert "works" in run(environment.python, TRY, cwd=application)
+
+
+def test_the_smoke_test_names_every_compiled_dependency() -> None:
+    names = [Requirement(line).name for line in PROJECT["project"]["dependencies"]]
+    compiled = {
+        canonicalize_name(name)
+        for name in names
+        if any(path.suffix == ".so" for path in metadata.files(name) or ())
+    }
+    used = " ".join([*try_installed.COMMANDS, try_installed.USED_BY_BACKUPS]).split()
+    assert "usearch" in compiled
+    assert compiled <= set(used)
+
+
+def test_the_image_pins_every_dependency_to_a_permitted_version() -> None:
+    lines = (ROOT / "deploy/docker/constraints.txt").read_text().splitlines()
+    pins = [Requirement(line) for line in lines if not line.startswith("#")]
+    extras = PROJECT["project"]["optional-dependencies"]
+    for line in (*PROJECT["project"]["dependencies"], *extras["s3"], *extras["build"]):
+        wanted = Requirement(line)
+        found = [str(pin.specifier) for pin in pins if pin.name == canonicalize_name(wanted.name)]
+        assert found, f"{line} is not pinned; run make constraints"
+        assert all(pin.removeprefix("==") in wanted.specifier for pin in found), line
 
 
 def test_tests_of_a_program_are_given_a_server(environment: Environment, application: Path) -> None:
