@@ -8,6 +8,8 @@
 
 To prevent cross-site scripting, the HTML is static, and its JavaScript inserts values such as key
 names only as text. The content security policy forbids all other scripts.
+
+A route that needs no login shows no text from the server; see public_errors.py.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from dashboard import cross_shard, indexes, metrics, nodes, panels, slot_migrations
 from dashboard.assets import asset, serve_asset
 from dashboard.connection import Credentials, Refusal
+from dashboard.public_errors import public_text
 from dashboard.requests import (
     basic_credentials,
     body_of,
@@ -258,7 +261,7 @@ class Pages:
             except (Refusal, OSError) as error:
                 if isinstance(error, Refusal) and error.is_denial:
                     return RedirectResponse("/login", 303)
-                return _unavailable(str(error) or "The server is not responding.")
+                return _unavailable(public_text(error))
         return answer
 
     async def login_page(self, request: Request) -> Response:
@@ -281,7 +284,7 @@ class Pages:
         except Refusal as refusal:
             raise HTTPException(401 if refusal.is_denial else 503, _told(refusal)) from None
         except OSError as error:
-            raise HTTPException(503, f"Cannot reach the server: {error}") from None
+            raise HTTPException(503, public_text(error)) from None
         return answer
 
     async def _is_open(self) -> bool:
@@ -404,7 +407,7 @@ class Pages:
         if look is None:
             refusal = self.sampler.refusal
             if refusal is not None and refusal.is_forbidden:
-                return JSONResponse({"status": "ok", "unknown": self.sampler.problem})
+                return JSONResponse({"status": "ok", "unknown": public_text(refusal)})
             return JSONResponse({"status": "busy" if refusal and refusal.is_busy else "down"}, 503)
         down = [
             f"{process['kind']} {process['index']}"
@@ -440,7 +443,7 @@ def _unavailable(error: str) -> Response:
 
 def _told(refusal: Refusal) -> str:
     """Return the message to show for a failed sign-in."""
-    return DENIALS.get(str(refusal).partition(" ")[0], str(refusal))
+    return DENIALS.get(str(refusal).partition(" ")[0], public_text(refusal))
 
 
 async def problem(request: Request, error: Exception) -> Response:

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from protocol.client.redaction import login_error
 from protocol.client.reply_reader import ReplyReader
 from protocol.client.requests import encode
 from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
@@ -32,6 +33,8 @@ Word = bytes | str | int
 
 class Refusal(Exception):
     """An error reply from the server."""
+
+    reply = b""  # the text as it was received, before escaping
 
     @property
     def is_denial(self) -> bool:
@@ -59,7 +62,7 @@ class Credentials:
     """An ACL username and password. If both are empty, the connection does not authenticate."""
 
     user: str = ""
-    password: str = ""
+    password: str = field(default="", repr=False)
 
     @property
     def name(self) -> str:
@@ -146,6 +149,9 @@ class Connection:
             await connection.call(
                 "HELLO", "2", *credentials.words, "SETNAME", DASHBOARD_CLIENT_NAME
             )
+        except Refusal as refusal:
+            connection.close()
+            raise _refusal(login_error(refusal.reply, bytes_of(credentials.password))) from None
         except BaseException:
             connection.close()
             raise
@@ -199,7 +205,9 @@ class Connection:
 def _refusal(text: bytes) -> Refusal:
     if text.startswith(STUCK.encode()):
         raise ConnectionRefusedError(printable(text))  # treat a stuck server as down
-    return Refusal(printable(text))
+    refusal = Refusal(printable(text))
+    refusal.reply = text
+    return refusal
 
 
 def _bytes(word: Word) -> bytes:

@@ -26,6 +26,7 @@ from prometheus_client.registry import Collector
 from dashboard.alerts import Evidence
 from dashboard.check_metrics import check_metrics
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
+from dashboard.public_errors import public_text
 from dashboard.replication_metrics import replication_metrics
 from dashboard.search_metrics import search_metrics
 from dashboard.shape_metrics import shape_metrics
@@ -556,7 +557,7 @@ async def scrape(
     except (OSError, ProtocolError, Refusal) as error:
         if isinstance(error, Refusal) and error.is_denial:
             raise
-        return written(Down(str(error) or "the server is not responding"))
+        return written(Down(public_text(error)))
     return written(Scrape(look, extras, time.monotonic() - began, evidence))
 
 

@@ -16,6 +16,7 @@ from dashboard.sessions import Session
 from protocol.settings.key_groups import KeyGroups
 from protocol.settings.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
+from router.config.directives import OWN_SECRETS
 from shardctl.common.client import ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS, groups_in, key_slot
@@ -185,7 +186,7 @@ async def clients(request: Request, session: Session) -> Response:
 
 async def configuration(request: Request, session: Session) -> Response:
     """List the directives from CONFIG GET with their values and defaults, masking passwords."""
-    words = await session.call("CONFIG", "GET", "*")
+    words = await session.call("CONFIG", "GET", "*", *OWN_SECRETS)
     found = []
     for name, value in zip(words[::2], words[1::2], strict=True):
         directive = BY_NAME.get(name.decode())

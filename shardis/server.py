@@ -174,6 +174,8 @@ class Server:
                 answers = [replies.readline() for _ in commands]
         except OSError as error:
             raise ServerError(f"{self!r} is not responding: {error}\n{self.log()}") from None
+        if password and answers.pop(0) != b"+OK\r\n":  # the error may quote the password
+            raise ServerError(f"{self!r} could not be flushed: it refused AUTH with requirepass")
         if answers != [b"+OK\r\n"] * len(answers):
             raise ServerError(f"{self!r} could not be flushed: {answers}")
 

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from protocol.client.redaction import without_arguments
+
 LINE_BYTES_MAX: Final = 64 * 1024
 NOT_RESP: Final = "the reply is not RESP"
 
@@ -14,7 +16,8 @@ NOT_RESP: Final = "the reply is not RESP"
 class ReplyReader:
     """Parses RESP2 replies incrementally. Null strings and null arrays become None.
 
-    The `string` and `error` callbacks convert the bytes of string and error replies.
+    The `string` and `error` callbacks convert the bytes of string and error replies. An error
+    loses the arguments that it quotes, since they may be secrets.
     """
 
     string: Callable[[bytes], Any]
@@ -56,8 +59,10 @@ class ReplyReader:
                 value = []
             elif kind == ":":
                 value = int(line)
-            elif kind in "+-":
-                value = self.string(line) if kind == "+" else self.error(line)
+            elif kind == "+":
+                value = self.string(line)
+            elif kind == "-":
+                value = self.error(without_arguments(line))
             del buffer[:size]
             self._reply_bytes += size
             if kind == "*" and length > 0:

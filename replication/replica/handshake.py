@@ -11,6 +11,7 @@ import re
 from collections.abc import Generator, Mapping
 from typing import Any, Final, NamedTuple
 
+from protocol.client.redaction import login_error
 from protocol.client.requests import encode
 from protocol.settings.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
 from replication.history import Position
@@ -52,10 +53,10 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
     logger.info("Master replied to PING, replication can continue...")
     if settings["masterauth"]:
         user = [_raw(settings["masteruser"])] if settings["masteruser"] else []
-        reply = yield encode([b"AUTH", *user, _raw(settings["masterauth"])])
+        password = _raw(settings["masterauth"])
+        reply = yield encode([b"AUTH", *user, password])
         if reply.startswith(b"-"):
-            reply = reply.partition(b", with args")[0]  # "unknown command" echoes the password
-            raise LinkError(f"Unable to AUTH to MASTER: {printable(reply)}")
+            raise LinkError(f"Unable to AUTH to MASTER: {printable(login_error(reply, password))}")
     options = [[b"listening-port", b"%d" % _announced_port(settings)]]
     if settings["replica-announce-ip"]:
         options.append([b"ip-address", _raw(settings["replica-announce-ip"])])

@@ -86,6 +86,8 @@ class Directive:
 
 IMMUTABLE: Final = Mark.IMMUTABLE
 HIDDEN: Final = Mark.HIDDEN
+OWN_SECRET: Final = Mark.SENSITIVE | Mark.HIDDEN
+"""For a secret that Redis lacks. Tools that publish CONFIG GET * redact only Redis's names."""
 YES_NO_LOCAL: Final = Choice(("no", "yes", "local"))
 PORT: Final = Integer(0, 65535)
 COUNT: Final = Integer(0, LONG_MAX)  # a size_t in redis-server, with the bounds of a long
@@ -125,7 +127,7 @@ OWN: Final = (
     Directive("sentinel-addresses", Endpoints(), ""),
     Directive("sentinel-servers", Endpoints(), ""),
     Directive("sentinel-auth-user", Text(unset=True), "", Mark.SENSITIVE),
-    Directive("sentinel-auth-pass", Text(unset=True, binary=True), "", Mark.SENSITIVE),
+    Directive("sentinel-auth-pass", Text(unset=True, binary=True), "", OWN_SECRET),
     Directive("shared-config-quorum", Choice(("auto", "yes", "no")), "auto"),
     Directive("handover-on-sigterm", Bool(), "no", IMMUTABLE),
     Directive("handover-timeout", Integer(1, 3600), "30"),
@@ -141,7 +143,7 @@ OWN: Final = (
     Directive("dashboard-port", PORT, "0"),
     Directive("dashboard-bind", Addresses(), "127.0.0.1 -::1"),
     Directive("dashboard-user", Text(unset=True), ""),
-    Directive("dashboard-password", Text(unset=True, binary=True), "", Mark.SENSITIVE),
+    Directive("dashboard-password", Text(unset=True, binary=True), "", OWN_SECRET),
 )
 NEWER: Final = (
     # Directives of Redis 7.4, Redis 8 and Valkey. newer.py lists others, which are not implemented.
@@ -467,6 +469,7 @@ BY_NAME: Final[dict[str, Directive]] = {
     for name in (directive.name, directive.alias)
     if name
 }
+OWN_SECRETS: Final = tuple(one.name for one in DIRECTIVES if OWN_SECRET in one.marks)
 
 FORGOTTEN: Final = frozenset(
     {"list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"}

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
+from protocol.client.redaction import REDACTED
 from protocol.settings.words import split_words, text_of
 from protocol.version import REDIS_VERSION
 from router.config.kinds import ValueRefused
@@ -23,6 +24,14 @@ ERRORS_MAX: Final = 50
 SUGGESTED_LENGTH_MAX: Final = 100
 SIMILARITY_MIN: Final = 0.7
 FILE_PLACE: Final = "Reading the configuration file, at line"
+BEFORE_SECRET: Final = re.compile(
+    r"""
+        (?:sentinel\s+)? ["']? [\w-]{0,40} (?:pas|(?:master|primary)[-_]?a[ut]) [\w-]*+ ["']?+(?=.)
+      | user\s.*? \s ["']? [<>]
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+"""Matches up to where a line's password starts, even if the directive's name is misspelled."""
 
 
 class ConfigError(Exception):
@@ -110,7 +119,7 @@ def read_lines(
                 is_option = depth == 0 and number > file_lines
                 in_options = in_options if errors else is_option
                 place = option_place(line) if is_option else f"{FILE_PLACE} {number}"
-                errors.append(f"{place}\n>>> '{line}'\n{error}{origin}")
+                errors.append(f"{place}\n>>> '{without_secrets(line)}'\n{error}{origin}")
         try:
             if not errors:
                 finish()
@@ -141,6 +150,12 @@ def read_lines(
     if errors:
         # For a file, the message starts like Redis's, which reports only the first bad line.
         raise ConfigError(fatal_message("\n\n".join(dict.fromkeys(errors)), in_options))
+
+
+def without_secrets(line: str) -> str:
+    """Return a config line, which may be malformed, as an error message may quote it."""
+    found = BEFORE_SECRET.match(line)
+    return f"{line[: found.end()]} {REDACTED}" if found else line
 
 
 def suggestion(name: str, known: Collection[str]) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from protocol.client.redaction import login_error
+from protocol.settings.words import bytes_of, text_of
 from sentinel.core import gossip, outsiders
 from sentinel.core.environment import NEVER, ErrorReply, Value
 from sentinel.core.health import log_error
@@ -84,8 +86,8 @@ def _log_in(state: State, group: Group, node: Node, link: Link, purpose: str) ->
 
     def on_auth(reply: Value) -> None:
         if isinstance(reply, ErrorReply):
-            # Log only the error code: an "unknown command" error would echo the password.
-            log_error(state, group, node, "AUTH", ErrorReply(reply.text.partition(" ")[0]))
+            error = login_error(bytes_of(reply.text), bytes_of(password))
+            log_error(state, group, node, "AUTH", ErrorReply(text_of(error)))
 
     if password:
         link.send(group.command(node, "AUTH", *filter(None, (user, password))), on_auth)

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
+from protocol.client.redaction import login_error
 from protocol.client.requests import encode
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
@@ -451,6 +452,8 @@ class Delivery:
                 requests += self._restore(value, now_ms)
         await target.send(requests, migration.timeout_ms)
         answers = [await target.line(migration.timeout_ms) for _ in greetings]
+        if migration.credentials and answers[0].startswith(b"-"):
+            answers[0] = login_error(answers[0], migration.credentials[-1])
         refusal = next((answer for answer in answers if answer.startswith(b"-")), b"")
         too_new = []
         for key in sent:

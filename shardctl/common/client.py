@@ -5,9 +5,10 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
+from protocol.client.redaction import login_error, without_user_info
 from protocol.client.reply_reader import ReplyReader
 from protocol.client.requests import encode
 from protocol.settings.words import bytes_of
@@ -40,7 +41,7 @@ class Target:
     port: int = 6379
     path: str = ""  # a Unix socket to use instead of host and port
     user: str = ""
-    password: str = ""
+    password: str = field(default="", repr=False)
     tls: bool = False
     ca_file: str = ""  # empty: use the system's CAs
     certificate_file: str = ""
@@ -51,13 +52,18 @@ class Target:
     node_id: str = ""  # the ID of the cluster node expected at this address
 
     def __str__(self) -> str:
-        return self.path or f"{self.host}:{self.port}"
+        return without_user_info(self.path or f"{self.host}:{self.port}")  # a misplaced URL
 
     @property
     def login(self) -> list[str]:
         """The arguments of the AUTH command to send, or [] if there are no credentials."""
         user = [self.user] if self.user else []
         return ["AUTH", *user, self.password] if user or self.password else []
+
+    def login_error(self, error: ServerError) -> ServerError:
+        """Return the error reply to `login`, in a form that is safe to show."""
+        text = login_error(bytes_of(str(error)), bytes_of(self.password))
+        return ServerError(text.decode("utf-8", "replace"))
 
     def context(self) -> ssl.SSLContext:
         """Build the TLS context. Raises OSError if a file cannot be read."""
@@ -96,7 +102,9 @@ class Client:
         self._socket = connect(target)
         if target.login:
             try:
-                self.call(*target.login)
+                (reply,) = self._exchange([target.login])
+                if isinstance(reply, ServerError):
+                    raise target.login_error(reply)
             except BaseException:
                 self.close()
                 raise

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import click
 
+from protocol.client.redaction import without_user_info
+
 REMOTE: Final = re.compile(r"[A-Za-z][\w+.-]*:/|[\w.-]+@[\w.-]+:")
 """Matches remote locations such as s3://bucket/key, host:/path and user@host:path."""
 
@@ -30,12 +32,13 @@ class LocalPath(click.Path):
     ) -> Any:
         if self.accepts_s3 and isinstance(value, str) and value.startswith("s3://"):
             if not re.match(r"s3://[\w.-]+(/|$)", value):
-                self.fail(f"{value!r} is not of the form s3://BUCKET/PATH.", param, ctx)
+                shown = without_user_info(value)
+                self.fail(f"{shown!r} is not of the form s3://BUCKET/PATH.", param, ctx)
             return value
         if isinstance(value, str) and REMOTE.match(value):
             self.fail(
-                f"{value!r} is not a local path. Use a path on this machine, and transfer the "
-                "files with another tool.",
+                f"{without_user_info(value)!r} is not a local path. Use a path on this machine, "
+                "and transfer the files with another tool.",
                 param,
                 ctx,
             )

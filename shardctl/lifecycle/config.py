@@ -7,6 +7,8 @@ from typing import Final
 
 import click
 
+from protocol.client.redaction import REDACTED
+from protocol.settings.words import bytes_of
 from shardctl.common.client import Client, Target, config_of
 from shardctl.common.completion import directives
 from shardctl.common.escaping import printable
@@ -26,7 +28,8 @@ def config() -> None:
 def config_get(target: Target, as_json: bool, patterns: tuple[str, ...]) -> None:
     """Show the directives that match PATTERN, with their values.
 
-    Prints "name value" lines in config file syntax. Exits with 1 if nothing matches.
+    Prints "name value" lines in config file syntax. Exits with 1 if nothing matches. A wildcard
+    does not match dashboard-password or sentinel-auth-pass, so name them to copy them.
     """
     with Client(target) as client:
         found = dict(sorted(config_of(client, *patterns).items()))
@@ -54,7 +57,8 @@ def config_set(target: Target, as_json: bool, pairs: tuple[str, ...]) -> None:
     with Client(target) as client:
         client.call("CONFIG", "SET", *pairs)
     if as_json:
-        print_json(dict(zip(pairs[::2], pairs[1::2], strict=True)))
+        changed = zip(pairs[::2], pairs[1::2], strict=True)
+        print_json({name: _redacted(name, value) for name, value in changed})
 
 
 @config.command("rewrite")
@@ -110,7 +114,7 @@ def _redacted(name: str, value: str) -> str:
     """Return a directive's value for display, or "(redacted)" if it is a non-empty secret."""
     from router.config import is_sensitive
 
-    return "(redacted)" if value and is_sensitive(name.encode()) else value
+    return REDACTED if value and is_sensitive(bytes_of(name)) else value
 
 
 def _expected(file: str | None) -> dict[str, str]:

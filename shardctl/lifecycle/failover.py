@@ -96,7 +96,7 @@ def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
     with Client(target, exact=True) as client:
         if "_mode:sentinel" in client.call("INFO", "server"):
             return Client(target), ""
-        settings = config_of(client, "sentinel-*", "tls-replication")
+        settings = config_of(client, "sentinel-*", "sentinel-auth-pass", "tls-replication")
     if not settings.get("sentinel-group"):
         refuse(f"{target} has no sentinel-group. Pass the address of a sentinel with -h and -p.")
     login = replace(

@@ -184,7 +184,7 @@ class Source(Server):
     """
 
     def __init__(self, target: Target) -> None:
-        self._is_connecting = True  # set first: the base class sends AUTH through `call`
+        self._is_connecting = True
         with blaming(target, is_connecting=True):
             super().__init__(target)
             try:

@@ -114,7 +114,7 @@ LONG = [
         shardis_command shared_state slowlog_blame startup_traps timeseries tls
         tools_follow_the_server transactions undated_writes virtual_cores""",
     ),
-    *files("integration", "incidents"),
+    *files("integration", "incidents secrets"),
     "integration/test_clients.py::test_redis_benchmark_*",
     "integration/test_json.py::test_writes_reach_*",
     "integration/test_scripts.py::test_a_script_that_*",

@@ -57,7 +57,10 @@ class Link(ReplicationClient):
     def _introduce(self) -> None:
         target = self.target
         if target.login:
-            self._call(*target.login)
+            try:
+                self._call(*target.login)
+            except ServerError as error:
+                raise target.login_error(error) from None
         try:
             self._call("REPLCONF", "backup", 1)
         except ServerError as error:

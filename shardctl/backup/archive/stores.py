@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
+
+from protocol.client.redaction import REDACTED, without_user_info
 
 S3: Final = "s3://"
 CHUNK_BYTES: Final = 256 * 1024
@@ -80,8 +83,17 @@ def _request(store: Store, name: str, *errors: type[Exception]) -> Iterator[None
     except caught as error:
         code = (getattr(error, "response", None) or {}).get("Error", {}).get("Code")
         is_missing = isinstance(error, FileNotFoundError) or code == "NoSuchKey"
-        text = f"{store}/{name}: {getattr(error, 'strerror', '') or error}"
+        text = f"{store}/{name}: {getattr(error, 'strerror', '') or _without_credentials(error)}"
         raise (MissingError if is_missing else StoreError)(text) from None
+
+
+def _without_credentials(error: Exception) -> str:
+    """Format an error of boto3, which may quote the endpoint's URL, a header or a credential."""
+    text = re.sub(r"(?s)(?<=header value).*", f" {REDACTED}", without_user_info(str(error)))
+    for name in ("AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"):
+        if secret := os.environ.get(name, "").strip():
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", REDACTED, text)
+    return text
 
 
 def _resuming(read_from: Callable[[int], Iterator[bytes]]) -> Generator[bytes, None, None]:
