@@ -129,6 +129,11 @@ class Pressure:
         return self.state[_LEVEL]
 
     @property
+    def is_enforced(self) -> bool:
+        """Whether `memory-protection` is on."""
+        return not self.state[_IS_OFF]
+
+    @property
     def is_refusing(self) -> bool:
         """Whether to answer -OOM. A neighbour that fills the machine does not cause that."""
         return bool(self.state[_REFUSING])

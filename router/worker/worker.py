@@ -124,7 +124,6 @@ class Worker(Host):
         if boot.index != REPLICATOR:
             join_windows(boot.index)
             dispatcher.pacer = Pacer()
-            self.connections.memory.on_reading = InFlightLimits(dispatcher, self.settings).update
         self.reactor.unread = UnreadInput(boot.rounds)
         self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
         self.dispatcher.journal = boot.journal
@@ -151,6 +150,8 @@ class Worker(Host):
             self.loop,
             self.schedule_flush,
         )
+        if dispatcher.pacer is not None:
+            self.connections.memory.on_reading = InFlightLimits(dispatcher).update
         self.connections.tls.context = boot.tls
         if index != REPLICATOR:
             self.connections.balancer = Balancer(
@@ -510,7 +511,7 @@ class Worker(Host):
         return bool(self.barriers or self.clients.has_batches or has_held) or any(
             session is not None
             and session.unanswered
-            and not (session.blocked or session.is_held_back)
+            and not (session.blocked or session.is_held_in_shard)
             for session in self.dispatcher.sessions
         )
 

@@ -237,6 +237,11 @@ cdef class ClientState:
         return bool(self.state & STATE_UNREAD)
 
     @property
+    def is_held_in_shard(self):
+        """Whether that includes commands that a shard already has."""
+        return self.holding_shard >= 0
+
+    @property
     def unanswered(self):
         """Open ring entries, not counting a blocked command."""
         return ring_count(&self.ring) - (1 if self.blocked else 0)

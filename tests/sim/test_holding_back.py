@@ -57,7 +57,7 @@ def start(options=CALM):
     world = calm_world(1, options)
     dispatcher = world.workers[0].host.dispatcher
     dispatcher.pacer = Pacer()
-    InFlightLimits(dispatcher, {}).fit(0)
+    InFlightLimits(dispatcher).fit(0)
     for key in A, B, C:
         direct(world, "SET", key, PAGE)
     return world
@@ -73,8 +73,7 @@ def hold_in_shard(world):
     """Return a client whose pipeline a shard has begun, and then held. It ends with INCR D."""
     world.workers[0].host.dispatcher.pacer = None  # one run, as for a single shard
     reader = stall(world, *[("GET", A)] * COUNT, ("INCR", D))
-    assert reader.session.is_held_back
-    assert reader.session.unanswered
+    assert reader.session.is_held_in_shard
     assert direct(world, "GET", D) is None
     return reader
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.pressure import PRESSURE, Level
 from actors.system.container import UNLIMITED_BYTES
@@ -18,17 +17,15 @@ SHARD_BYTES_MIN: Final = 4 << 20
 
 
 class InFlightLimits:
-    def __init__(self, dispatcher: WorkerDispatcher, settings: Mapping[str, Any]) -> None:
+    def __init__(self, dispatcher: WorkerDispatcher) -> None:
         assert dispatcher.pacer is not None
         self._dispatcher = dispatcher
-        self._settings = settings
         self._pacer = dispatcher.pacer
         self._window_bytes_max = self._pacer.reply_bytes_max
         self._shard_bytes_max = dispatcher.shard_bytes_max
 
     def update(self) -> None:
-        is_on = self._settings["memory-protection"]
-        self.fit(PRESSURE.room_until(Level.HOLD_BACK) if is_on else UNLIMITED_BYTES)
+        self.fit(PRESSURE.room_until(Level.HOLD_BACK) if PRESSURE.is_enforced else UNLIMITED_BYTES)
 
     def fit(self, room: int) -> None:
         """`room` is how many more bytes may be used before clients are held back."""
