@@ -12,7 +12,8 @@ command with a given number of arguments gets a round of its own, which `may_fai
 with a RESTORE, whose payload only a shard can check.
 
 A large round is consumed as soon as it holds its locks, so that its input is freed before the
-shards make their copies.
+shards make their copies. Until then, a large transaction is only an *outline*, without its parts.
+`consume` fills those in while it releases the input, so the commands are never in memory twice.
 """
 
 from replication.replica.errors import BadData, TooLarge, printable
@@ -29,11 +30,13 @@ from protocol.resp cimport (
     SCAN_ERROR, SCAN_MORE, Limits, Progress, Scan, Span, scan, scan_free, scan_init,
 )
 from protocol.table cimport NativeTable
-from replication.replica.round cimport Round
+from replication.replica.round cimport Part, Round
 from replication.replica.routing cimport Routing
 from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
-from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_discard, moved_to_bytes
+from shards.memory.moves cimport (
+    MOVE_BYTES_MIN, MOVE_STEP_BYTES, buffer_discard, moved_to_bytes, release_range,
+)
 
 UNIT_BYTES_MAX = 1 << 30
 
@@ -45,6 +48,14 @@ cdef enum:
 cdef Knob ROUND_BYTES = knob("replica-round-bytes", 256 << 10, lowest=256)
 # Each takes a round trip to the shards.
 cdef Knob ROUND_WAVES = knob("replica-round-waves", 16, lowest=2)
+
+
+cdef int drop_text(Round round) except -1:
+    cdef Part part
+    for part in round.table:
+        if part is not None:
+            buffer_free(&part.text)
+    return 0
 
 
 @cython.final
@@ -62,6 +73,7 @@ cdef class Splitter:
     cdef int32_t id             # of the scanned command
     cdef int32_t multi_id, exec_id, select_id, restore_id
     cdef bytearray shapes       # whether seen before, by command id and number of arguments
+    cdef bint is_outline        # the last round has lost some of its parts' text
     cdef set new_shapes         # in the last round
     cdef public char old_json_rules     # see Round
     cdef readonly bint may_fail  # the last round must be able to roll back
@@ -126,13 +138,19 @@ cdef class Splitter:
         round.length, round.is_large = length, length >= MOVE_BYTES_MIN
         if not round.is_large:
             round.raw = self.input.data[self.consumed:self.consumed + length]
+        if self.is_outline and round.assumed_small:     # it may be retried, so it keeps its input
+            self._fill_in(round, 0)
+        elif self.is_outline:
+            round.table = None
         return round
 
     def consume(self, Round round not None, size_t keep_bytes=SIZE_MAX):
         """Move past the round that `split` returned last. A large one keeps so much of its end."""
+        keep_bytes = min(keep_bytes, round.length)
+        if round.table is None:
+            self._fill_in(round, round.length - keep_bytes)
         self.consumed += round.length
         if round.is_large:
-            keep_bytes = min(keep_bytes, round.length)
             round.raw = moved_to_bytes(self.input.data + self.consumed - keep_bytes, keep_bytes)
             self._compact()
         self.database = round.database
@@ -162,10 +180,10 @@ cdef class Splitter:
     cdef Round _build(self, size_t limit, size_t *length):
         """`length` covers the units that were added, also if the next one raises."""
         cdef Round round = Round(self.routing.shard_count, self.database, self.routing.is_ordered)
-        cdef size_t at = 0, end
+        cdef size_t at = 0, end, outlined
         round.old_json_rules = self.old_json_rules
         length[0] = 0
-        self.may_fail = False
+        self.may_fail = self.is_outline = False
         self.new_shapes.clear()
         while at < limit and not at_least(round.waves, ROUND_WAVES) and not self.new_shapes:
             end = self._unit_end(at)
@@ -174,13 +192,33 @@ cdef class Splitter:
             if likely(end - at == self.scanned.length):
                 self._add(round, self.input.data + self.consumed + at)
                 at = end
+            outlined = at if end - at >= MOVE_BYTES_MIN else end
             while at < end:
                 self._add(round, self._rescan(at))
                 at += self.scanned.length
+                if unlikely(at >= outlined + MOVE_STEP_BYTES):
+                    self.is_outline, outlined = True, at
+                    drop_text(round)
             if self.new_shapes and length[0]:
                 return self._build(length[0], length)
             length[0] = at
         return round
+
+    cdef int _fill_in(self, Round outline, size_t disposable) except -1:
+        """Divide an outline's commands again, and release the first `disposable` bytes of input."""
+        cdef Round round = Round(outline.shard_count, self.database, outline.is_ordered)
+        cdef const char *first = self.input.data + self.consumed
+        cdef size_t at = 0, released = 0
+        round.old_json_rules = outline.old_json_rules
+        while at < outline.length:
+            self._add(round, self._rescan(at))
+            at += self.scanned.length
+            if min(at, disposable) >= released + MOVE_STEP_BYTES:
+                release_range(first, first + released, first + min(at, disposable))
+                released = min(at, disposable)
+        assert round.shards == outline.shards and round.waves == outline.waves
+        outline.table = round.table
+        return 0
 
     cdef inline int _add(self, Round round, const char *raw) except -1:
         cdef char *seen = self.shapes

@@ -37,8 +37,14 @@ def follow(stream: bytes) -> tuple[Follower, dict[tuple[int, bytes], object]]:
         [(b"SET", A, LARGE), (b"DEL", A), (b"SET", A, b"small")],
         [(b"MSET", A, LARGE, B, b"1", C, LARGE[::-1])],
         [(b"RPUSH", A, LARGE), (b"RPOPLPUSH", A, B), (b"SET", C, LARGE)],
+        [(b"SET", b"%d" % at, LARGE[at : at + 9000]) for at in range(0, len(LARGE), 3000)],
+        [
+            call
+            for at in range(0, len(LARGE), 30_000)
+            for call in ((b"RPUSH", A, LARGE[at : at + 40_000]), (b"RPOPLPUSH", A, B))
+        ],
     ],
-    ids=["changed", "deleted", "spread", "moved"],
+    ids=["changed", "deleted", "spread", "moved", "many", "many in waves"],
 )
 def test_a_large_transaction_is_applied(block: list[tuple[bytes, ...]]) -> None:
     calls = [(b"MULTI",), *block, (b"EXEC",), (b"INCR", b"after")]

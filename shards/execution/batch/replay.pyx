@@ -41,6 +41,8 @@ from shards.lane.effects cimport effects_begin, effects_end
 from shards.lane.handler cimport Shard
 from shards.lane.keyspace_events cimport KeyspaceEvents
 from shards.memory.assembly cimport Assembly
+from shards.memory.blob cimport blob_references
+from shards.memory.moves cimport MOVE_STEP_BYTES, release_range
 
 cdef enum:
     WINDOW = 16                 # commands whose keys are prefetched together
@@ -118,7 +120,8 @@ def run_replicated(Runner runner not None, raw, bint is_ordered):
     Unlike those of an AOF they count in the stats, unless the annotation `#-` precedes them.
     Returns the joined replies of those annotated `#>`, a list of announcements, and a list with the
     name and error of each failure. If `raw` is an Assembly, a string that fills most of it is
-    stored without a copy. A leading `#J` selects the JSONPath rules of 0.2.0.
+    stored without a copy, and otherwise its pages are released as the commands run. A leading `#J`
+    selects the JSONPath rules of 0.2.0.
 
     With `is_ordered`, nothing is published. The announcements are then the commands that would do
     so, each after the number in the last annotation `#=`.
@@ -198,6 +201,7 @@ cdef class Replay:
     cdef list events                    # of the running command; None: they are published
     cdef list announcements
     cdef Message adoptable              # its holder is borrowed; NULL: values are copied
+    cdef size_t released                # of `adoptable`
     cdef set staging_keys               # see persistence/migration/staging; None: none so far
     cdef int32_t select_id
     cdef int32_t multi_id
@@ -266,6 +270,8 @@ cdef class Replay:
             while more:
                 more = self._gather()
                 self._run()
+                if unlikely(self.adoptable.holder != NULL):
+                    self._release_done()
                 windows += 1
                 if windows == ROUND:
                     windows = 0
@@ -282,6 +288,14 @@ cdef class Replay:
             if self.out.size > OUT_KEEP_BYTES:
                 buffer_free(&self.out)
         return not more
+
+    cdef void _release_done(self) noexcept:
+        """Return the pages of the commands that have run, unless a value has adopted some."""
+        cdef int own = 2        # the Assembly and `view`
+        if (self.offset - self.released >= MOVE_STEP_BYTES
+                and blob_references((<Assembly>self.adoptable.holder).blob) == own):
+            release_range(self.data, self.data + self.released, self.data + self.offset)
+            self.released = self.offset
 
     cdef int _note_if_staging(self, bytes key) except -1:
         is_aof = self.store.replaying and not (self.replicated or self.is_migration)

@@ -1,4 +1,4 @@
-"""Replicating a large value takes less than three times its size in memory on each server."""
+"""Replicating a large value or transaction takes a small multiple of its size in memory."""
 
 from __future__ import annotations
 
@@ -67,4 +67,16 @@ def test_a_large_value_in_the_stream_and_in_a_full_sync() -> None:
         with growing_less_than(SIZE, primary), growing_less_than(3 * SIZE, replica):
             assert call(replica, "REPLICAOF", "127.0.0.1", primary.port) == OK
             await_info(replica, master_link_status="up")
+        assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_replica_holds_a_large_transaction_only_once(shards: int) -> None:
+    noise, count = Random(1).randbytes(20_000), SIZE // 5000
+    sets = [("SET", key, noise[key : key + 5000]) for key in range(count)]
+    with running() as primary, running(shards=shards) as replica:
+        follow(replica, primary)
+        with primary.client(PATIENCE_SECONDS) as client, growing_less_than(SIZE * 3 // 2, replica):
+            assert client.pipeline([("MULTI",), *sets, ("EXEC",)])[-1].count(OK) == count
+            assert client.call("WAIT", 1, 0) == b":1\r\n"
         assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
