@@ -22,6 +22,7 @@ from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common.log import LineFormatter
 from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable, lookup
+from router.config.cache_databases import cache_conflict
 from router.config.endpoints import availability_conflict
 from router.config.reader import fatal_message, read_text, source_text
 from router.config.sizing import resolve_sizing
@@ -107,7 +108,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
         raise Finished(1, f"{error}\n", error=True) from None
     names = (line.partition(" ")[0].lower() for line in options.split("\n"))
     config.options = {directive.name for directive in map(lookup, names) if directive}
-    if conflict := availability_conflict(config.values):
+    if conflict := availability_conflict(config.values) or cache_conflict(config.values):
         raise Finished(1, f"{fatal_message(conflict, in_options=not text)}\n", error=True)
     resolve_sizing(config)
     if checks_only:

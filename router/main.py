@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from actors.system.container import STATED
+from actors.system.container import STATED, memory_bytes
 from actors.system.descriptors import (
     TooFewDescriptors,
     clients_at_start,
@@ -44,6 +44,7 @@ from router.common.listeners import ListenError, Listeners, check_backlog
 from router.common.log import logger
 from router.common.system import startup_obstacle, unwritable_directory
 from router.config import Config
+from router.config.auto_memory import TooLittleMemory, automatic_maxmemory, is_automatic
 from router.config.sizing import default_shards
 from router.control.bus.striping import stripe_new_node
 from router.control.durability.aof.location import AofLocation
@@ -196,6 +197,10 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         slots = first_slots(place.path, config["shards"])
         members.open(config, slots)
         predecessor.forget_unused([listeners, *members.listeners])
+    except TooLittleMemory as error:
+        logger.critical("%s", error)
+        members.close()
+        return 1
     except (TooFewDescriptors, ListenError):
         members.close()
         return 1
@@ -293,12 +298,18 @@ def _inherit(
 def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
     """Choose the shard count from the settings and the data on disk, and set it in `config`.
 
-    Also lower maxclients if too few file descriptors would be left. The returned object says
-    whether the count is automatic or fixed. Raises OSError, TooFewDescriptors.
+    Also derive an automatic maxmemory, and lower maxclients if too few file descriptors would be
+    left. The returned object says whether the count is automatic or fixed. Raises OSError,
+    TooFewDescriptors, TooLittleMemory.
     """
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)
     mode.choose()
+    if is_automatic(config):
+        may_split = mode.current is Mode.AUTO
+        advice = automatic_maxmemory(config.values, memory_bytes(), may_split=may_split)
+        config.derive("maxmemory", advice)
+        logger.info("maxmemory is %d MB of %d MB", advice >> 20, memory_bytes() >> 20)
     settings = config.snapshot()
     if mode.current is Mode.AUTO:  # adding shards later must not have to lower maxclients
         settings["shards"] = max(config["shards"], default_shards())

@@ -96,8 +96,9 @@ SUSPENSION_MS_MAX: Final = 30_000
     _FREE_AT_DROP,
     _AMPLE_MS,
     _MAY_DROP,
+    _STATED,
     _FIELDS,
-) = range(16)
+) = range(17)
 _HELD, _STALLED, _REPORTED_MS, _REPORT_FIELDS = range(4)
 
 
@@ -121,6 +122,12 @@ class Pressure:
         """Begin to take readings for a new server. Call it before the first fork."""
         self._allocate()
         self._vitals, self._key_bytes, self._is_started = vitals, key_bytes, True
+        self.state[_STATED] = container.STATED.size
+
+    def set_stated_limit(self, size: int) -> None:
+        """Apply `memory-limit`: here at once, and in other processes at their next reading."""
+        container.STATED.size = self.state[_STATED] = size
+        self.state[_DUE_MS] = 0
 
     def configure(self, maxmemory: int, *, is_enforced: bool) -> None:
         """Apply `maxmemory` and `memory-protection`. Without the latter, only GIVE_BACK remains."""
@@ -206,6 +213,7 @@ class Pressure:
             return state[_LEVEL]
         state[_DUE_MS] = self._vitals.clock() + READING_MS_MIN  # so that others do not join in
         started = time.thread_time()
+        container.STATED.size = state[_STATED]
         reading = container.read_memory()
         unit = self._unit(reading.limit)
         measured = _level_of(reading.free, unit, state[_READ_LEVEL])

@@ -29,7 +29,7 @@ RESERVE_SHARE: Final = 0.02
 
 @dataclass(slots=True)
 class StatedLimit:
-    """The `memory-limit` directive. It is set before the router forks, so children inherit it."""
+    """The `memory-limit` directive. Children inherit it, and follow it in actors/ipc/pressure."""
 
     size: int = 0
     usage: Callable[[], int] = int  # the whole server's resident memory
@@ -81,6 +81,11 @@ def memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     installed = _installed_bytes()
     limits = (limit for limit, _ in _memory_limits(root, membership))
     return min(installed, STATED.size or installed, *limits)
+
+
+def has_memory_limit() -> bool:
+    """Return whether a cgroup or `memory-limit` allows less than the machine has."""
+    return memory_bytes() < _installed_bytes()
 
 
 def _installed_bytes() -> int:

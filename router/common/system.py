@@ -187,6 +187,8 @@ def memory(machine: Machine, settings: Settings) -> str | None:
             f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so the OOM "
             f"killer may strike before the limit is reached. {advice}"
         )
+    if not wanted and settings.get("maxmemory-auto"):
+        return "" if advised_maxmemory(available, *counts) else f"maxmemory-auto fails. {advice}"
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (
             "maxmemory is not set, so no key is evicted, and writes fail when the memory limit of "

@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Final
 
+from protocol.settings.eviction import NO_EVICTION, OWN_POLICIES, REDIS_POLICIES
 from protocol.settings.words import text_of
 from protocol.version import REDIS_VERSION
+from router.config.cache_databases import CacheDatabases
 from router.config.endpoints import Endpoints
 from router.config.key_groups import GroupRules
 from router.config.kinds import (
@@ -137,8 +139,10 @@ OWN: Final = (
     Directive("auto-rebalance-delay", Integer(0, 86400), "60"),
     Directive("auto-unite", Bool(), "yes"),
     Directive("transit-memory-budget", Integer(0, LONG_MAX, memory=True), "0"),
-    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0", IMMUTABLE),
+    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0"),
     Directive("memory-protection", Bool(), "yes"),
+    Directive("maxmemory-auto", Bool(), "no"),
+    Directive("cache-databases", CacheDatabases(), ""),
     Directive("key-group", GroupRules(), "", IMMUTABLE),
     Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),
@@ -390,22 +394,7 @@ DIRECTIVES: Final[tuple[Directive, ...]] = (
     ),
     # Memory
     Directive("maxmemory", Integer(0, ULONG_MAX, memory=True, unsigned=True), "0"),
-    Directive(
-        "maxmemory-policy",
-        Choice(
-            (
-                "volatile-lru",
-                "volatile-lfu",
-                "volatile-random",
-                "volatile-ttl",
-                "allkeys-lru",
-                "allkeys-lfu",
-                "allkeys-random",
-                "noeviction",
-            )
-        ),
-        "noeviction",
-    ),
+    Directive("maxmemory-policy", Choice(REDIS_POLICIES, own=OWN_POLICIES), NO_EVICTION),
     Directive("maxmemory-samples", Integer(1), "5"),
     Directive("maxmemory-eviction-tenacity", Integer(0, 100), "10"),
     Directive("lfu-log-factor", Integer(), "10"),

@@ -234,14 +234,20 @@ class Probability(TextValue):
 
 @dataclass(frozen=True, slots=True)
 class Choice(TextValue):
-    """A case-insensitive enum. `same` maps synonyms to their canonical word."""
+    """A case-insensitive enum. `same` maps synonyms to their canonical word.
+
+    The words in `own` are accepted too, but left out of the error, which matches Redis's.
+    """
 
     words: tuple[str, ...]
     same: tuple[tuple[str, str], ...] = ()
+    own: tuple[str, ...] = ()
     several: bool = False
     accumulates: bool = False
 
     def parse(self, arguments: Sequence[str], current: Any) -> str:
+        if arguments[0].lower() in self.own:
+            return arguments[0].lower()
         return dict(self.same).get(word := _word(self.words, arguments[0]), word)
 
 

@@ -35,7 +35,7 @@ _SHARED: Final = """
     active-defrag-cycle-min active-defrag-cycle-max active-defrag-threshold-lower
     active-defrag-threshold-upper active-defrag-ignore-bytes active-defrag-max-scan-fields hz
     dynamic-hz active-expire-effort transit-memory-budget key-survey auto-rebalance
-    auto-rebalance-threshold auto-rebalance-delay auto-unite
+    auto-rebalance-threshold auto-rebalance-delay auto-unite maxmemory-auto cache-databases
 
     hash-max-listpack-entries hash-max-listpack-value list-max-listpack-size list-compress-depth
     set-max-intset-entries set-max-listpack-entries set-max-listpack-value
@@ -66,7 +66,7 @@ _LOCAL: Final = """
     dir dbfilename appendonly aof-disable-auto-gc rdb-key-save-delay key-load-delay
     loading-process-events-interval-bytes rdb-version-check shared-config-quorum
 
-    memory-protection
+    memory-limit memory-protection
     io-workers shards native-lane search-workers loglevel crash-log-enabled crash-memcheck-enabled
     use-exit-on-panic watchdog-period ignore-warnings proc-title-template shutdown-timeout
     shutdown-on-sigint shutdown-on-sigterm oom-score-adj oom-score-adj-values jemalloc-bg-thread

@@ -14,6 +14,8 @@ from protocol.patterns import glob_match
 from protocol.settings.cluster_mode import is_cluster_node
 from protocol.settings.words import bytes_of, split_words, text_of
 from protocol.version import REPORTED
+from router.config.cache_databases import DIRECTIVE as CACHES
+from router.config.cache_databases import cache_conflict
 from router.config.directives import (
     BY_NAME,
     DIRECTIVES,
@@ -143,7 +145,7 @@ class Config:
             # Leave out the quoted lines, which may hold passwords.
             lines = (x for x in str(error).split("\n") if not x.startswith((">>>", "***")))
             raise unloadable(". ".join(filter(None, lines))) from None
-        if conflict := availability_conflict(trial.values):
+        if conflict := availability_conflict(trial.values) or cache_conflict(trial.values):
             raise unloadable(conflict)
         return trial
 
@@ -343,6 +345,8 @@ class Config:
                 raise set_failed(name, NO_SYNC_IN_CLUSTER)
             changes[directive.name] = _clamped(directive, value)
         after = self.values | changes
+        if changes.keys() & {CACHES, "maxmemory-policy"} and (conflict := cache_conflict(after)):
+            raise set_failed(CACHES if CACHES in changes else "maxmemory-policy", conflict)
         if after["min-sync-replicas"] and not after["replica-read-only"]:
             if not (upgrading or inherited):
                 name = (

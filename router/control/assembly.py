@@ -26,6 +26,7 @@ from router.common.directory import PrivateDirectory
 from router.common.listeners import Listeners
 from router.config import Config
 from router.control.admin import Admin
+from router.control.auto_maxmemory import AutoMaxmemory
 from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import raise_if_busy
@@ -283,6 +284,9 @@ class Assembly(Components):
         self.meter = Meter(self.supervisor, self.program.table)
         self.placement = Placement(self.config, self.supervisor, self.meter, self.regrouping)
         self.users = UserChanges(self.supervisor, self.sharing)
+        self.auto_maxmemory = AutoMaxmemory(
+            self.config, self.scheduler, self.fanout, lambda: self.reshaper.active
+        )
         self.configurator = Configurator(
             self.config,
             self.supervisor,
@@ -303,6 +307,7 @@ class Assembly(Components):
             self.resync,
             self.bus,
             self.member,
+            self.auto_maxmemory,
         )
         if self.sharing is not None and self.member is not None:
             configure = partial(self.configurator.change, keeps_users=True)

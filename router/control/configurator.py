@@ -47,6 +47,7 @@ from sessions.net.tls_context import TlsError
 from sessions.stats.slowlog import DIRECTIVES
 
 if TYPE_CHECKING:
+    from router.control.auto_maxmemory import AutoMaxmemory
     from router.control.bus.bus import Bus
     from router.control.group.membership.member import Member
 
@@ -72,6 +73,7 @@ class Configurator:
     resync: SyncTarget
     bus: Bus | None
     member: Member | None
+    auto_maxmemory: AutoMaxmemory
 
     async def set_directives(
         self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
@@ -241,6 +243,7 @@ class Configurator:
         auto, maxmemory = self.reshaper.active, self.config["maxmemory"]
         check_worker_count(self.supervisor, changes, in_exec, auto=auto, maxmemory=maxmemory)
         self.resizer.check(changes, in_exec)
+        self.auto_maxmemory.check(changes)
         for name in changes.keys() & {"sentinel-addresses", "sentinel-servers"}:
             running = self.member.roster.running if self.member else []
             if problem := replacement_problem(self.config[name], changes[name], running):
@@ -295,6 +298,7 @@ class Configurator:
         if "shards" in changes:
             await self.reshaper.configured(auto=turns_auto)
         self.acl.log.trim(self.config["acllog-max-len"])
+        changes |= self.auto_maxmemory.resolve(changes)
         await self.fanout.broadcast({"op": "config", "changes": changes})
         await self.endpoint.hand_over(staged)
         if changes.get("appendfsync") == "always" and self.config["appendonly"]:

@@ -198,6 +198,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
     return (
         server.stats.sample(),
         server.memory.run(),
+        server.auto_maxmemory.run(),
         watchdog.run(),
         SavePoints(*server.core, server.refusals, server.saver).run(),
         replication.run(),

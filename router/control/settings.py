@@ -6,6 +6,7 @@ import contextlib
 import os
 from typing import Any
 
+from actors.ipc.pressure import PRESSURE
 from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
 from actors.system.descriptors import allow_clients
 from actors.system.diagnosis import apply_diagnosis
@@ -70,6 +71,8 @@ class RouterSettings:
         if "proc-title-template" in changes:
             name_router(self._config, changes["proc-title-template"])
         apply_diagnosis(changes)
+        if "memory-limit" in changes:
+            PRESSURE.set_stated_limit(changes["memory-limit"])
 
     def adjust_oom_score(self, values: dict[str, Any]) -> None:
         """Set the OOM score of all processes from the directives in `values`.

@@ -153,7 +153,7 @@ class Host(Barriers):
     def bytes_until_oom(self) -> int | None:
         """Return the bytes left until maxmemory is reached and writes are refused.
 
-        Return None if there is no maxmemory limit, or if the policy is not noeviction.
+        Return None if there is no maxmemory limit, or if keys can be evicted.
         """
         return None
 

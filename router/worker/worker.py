@@ -35,6 +35,7 @@ from lua.memory_watch import MemoryWatch
 from protocol.commands import Command
 from protocol.errors import STUCK
 from protocol.scan_pages import reset_scan_stats, scan_stats
+from protocol.settings.eviction import NO_EVICTION, eviction_policy
 from protocol.settings.replica_mode import enforced_maxmemory
 from protocol.slots import key_slot
 from protocol.strategies import FanOut
@@ -270,7 +271,7 @@ class Worker(Host):
 
     def bytes_until_oom(self) -> int | None:
         maximum = enforced_maxmemory(self.settings)
-        if not maximum or self.settings["maxmemory-policy"] != "noeviction":
+        if not maximum or eviction_policy(self.settings) != NO_EVICTION:
             return None
         return maximum - int(self.boot.page.total("limited_memory"))
 

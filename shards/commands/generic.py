@@ -647,7 +647,7 @@ def references(ctx: Context, encoding: bytes | None, text: bytes | None) -> int:
     """
     if encoding != b"int":
         return 1
-    if ctx.settings.maxmemory_policy.endswith((b"-lru", b"-lfu")):
+    if ctx.settings.maxmemory_policy.endswith((b"-lru", b"-lfu", b"-density")):
         return 1
     value = parse_int64(text or b"")
     return SHARED_REFERENCES if value is not None and 0 <= value < SHARED_INTEGERS else 1

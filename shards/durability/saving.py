@@ -35,6 +35,7 @@ from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
 from protocol.knobs import knob
+from protocol.settings.eviction import eviction_policy
 from protocol.slots import SLOTS
 from protocol.version import REDIS_VERSION
 from shards.durability.snapshot_memory import SnapshotMemory
@@ -294,7 +295,7 @@ class Saving:
             libraries=libraries_in(definitions),
             compress=bool(self.values["rdbcompression"]),
             checked=bool(self.values["rdbchecksum"]),
-            policy=str(self.values["maxmemory-policy"]).encode(),
+            policy=eviction_policy(self.values).encode(),
             own_slots=self.kept_slots() if slots is None else slots,
         )
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from actors.ipc.boot import Boot
 from actors.system.diagnosis import apply_diagnosis
+from protocol.settings.eviction import cache_databases, eviction_policy
 from protocol.settings.replica_mode import enforced_maxmemory
 from sessions.stats.slowlog import Monitor
 from shards.durability.appendonly import AppendOnly
@@ -56,6 +57,7 @@ class LiveConfig:
         SEARCH.update(changes)
         apply_diagnosis(changes)
         self.values.update(changes)
+        self.settings.maxmemory_policy = eviction_policy(self.values).encode()
         self.appendonly.apply(changes)
         self.runner.context.replica.configure(self.values)
         slow_ms = min(int(self.values["latency-monitor-threshold"]), NEVER_MS)
@@ -103,6 +105,7 @@ class LiveConfig:
             self.settings.maxmemory_policy,
             int(self.values["maxmemory-samples"]),
             int(self.values["maxmemory-eviction-tenacity"]),
+            cache_databases(self.values),
         )
         if self.runner.context.search is not None:
             self.runner.context.search.resume_builds()

@@ -366,7 +366,7 @@ class ShardProcess:
             case "config":
                 self.config.apply(message["changes"])
                 self.guard.refresh()
-                if not {"maxmemory", "maxmemory-policy"}.isdisjoint(message["changes"]):
+                if message["changes"].keys() & {"maxmemory", "maxmemory-policy", "cache-databases"}:
                     self.cron.evict_now()
                 if self.port is not None:
                     self.port.connections.apply_tls(message["changes"])

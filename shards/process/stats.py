@@ -134,6 +134,7 @@ class StatsReporter:
             "subscriptions": self.runner.context.channels.figures,
             "channel_bytes": self.runner.context.channels.memory,
             **self.scripts.statistics,
+            "cached_bytes": self.runner.memory_limit.cached_bytes,
             "transit_bytes": self.runner.memory_limit.transit_bytes,
             "uncounted_bytes": self.runner.memory_limit.uncounted_bytes,
             "search_bytes": self.runner.memory_limit.search_bytes,

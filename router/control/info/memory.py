@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import time
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from actors.ipc.pressure import PRESSURE, Holder, Level
 from actors.system.container import memory_bytes
 from actors.system.process_stats import own_process_stats
+from protocol.settings.eviction import cache_databases, eviction_policy
 from protocol.settings.transit import transit_budget
 from router.common.info import Fields, human, sized, usage_fields
+from router.config.auto_memory import is_automatic
 from router.control.info.figures import Figures
 from router.control.stats.stats import largest, total
 
@@ -20,16 +20,8 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
 
 
-LIMIT_SECONDS = 10
-
-
-@lru_cache(maxsize=1)
-def system_memory(period: int) -> int:
-    """Read the memory limit once per period. Its files cost more than all the rest of INFO."""
-    return memory_bytes()
-
-
 def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None) -> Fields:
+    PRESSURE.poll()
     used = total(figures.shards, "used_memory")
     shard_resident = stats.resident.total(figures.shards)
     resident = stats.resident.total([*figures.workers, *figures.replicator]) + shard_resident
@@ -52,7 +44,7 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("allocator_active", active),
         ("allocator_resident", active),
         ("allocator_muzzy", 0),  # a page state of jemalloc
-        *sized("total_system_memory", system_memory(int(time.monotonic() // LIMIT_SECONDS))),
+        *sized("total_system_memory", PRESSURE.limit_bytes or memory_bytes()),
         *script_memory(figures),
         *sized("maxmemory", config["maxmemory"]),
         ("maxmemory_policy", config["maxmemory-policy"]),
@@ -80,13 +72,18 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("mem_in_transit", total(figures.shards, "transit_bytes")),
         ("mem_transit_budget", transit_budget(config.values)),
         ("mem_pubsub", pubsub),
+        ("maxmemory_auto", int(is_automatic(config))),
+        ("eviction_policy", eviction_policy(config.values)),
+        ("cache_databases", " ".join(map(str, cache_databases(config.values)))),
+        ("mem_cached", cached := total(figures.shards, "cached_bytes")),
+        ("mem_protected", max(used - total(figures.shards, "uncounted_bytes") - cached, 0)),
         *pressure(),
     ]
 
 
 def pressure() -> Fields:
     """Return the level of memory pressure, and what each kind of holder has and has lost."""
-    level = Level(PRESSURE.poll())
+    level = Level(PRESSURE.level)
     return [
         ("mem_free", max(PRESSURE.free_bytes, 0)),
         ("mem_pressure_level", int(level)),

@@ -48,6 +48,7 @@ class MemoryMonitor:
         self._has_logged_keys = False
         plan.health.vitals.started(ROUTER, os.getpid())
         STATED.usage = lambda: resident.server_bytes() + self._unlisted[0]
+        STATED.size = config["memory-limit"]  # an upgrade may have carried a newer value
         PRESSURE.start(plan.health.vitals, self._key_bytes)
         self.apply()
 

@@ -121,6 +121,7 @@ class ShardStats(ProcessStats, total=False):
     indexes: list[tuple[bytes, int, int, int, float]]  # name, documents, bytes, failures, progress
     stopped_indexes: list[bytes]  # their builds have run out of memory
     skipped_indexes: list[tuple[bytes, bytes]]  # name, reason
+    cached_bytes: int  # the part of used_memory that may be evicted
     transit_bytes: int  # the part of used_memory for temporary copies and uncommitted changes
     uncounted_bytes: int  # the part of used_memory that is exempt from maxmemory
     startup_memory: int  # used_memory before the first key

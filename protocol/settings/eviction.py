@@ -1,0 +1,24 @@
+"""Derives the eviction policy in effect from `maxmemory-policy` and `cache-databases`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+NO_EVICTION: Final = "noeviction"
+REDIS_POLICIES: Final = (
+    *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"),
+    *("allkeys-lru", "allkeys-lfu", "allkeys-random", NO_EVICTION),
+)
+OWN_POLICIES: Final = ("volatile-density", "allkeys-density")
+
+
+def eviction_policy(values: Mapping[str, Any]) -> str:
+    """Return the policy by which keys are evicted, from all databases or from the caches."""
+    caches: str = values.get("cache-databases", "")
+    return caches.partition(" ")[0] or str(values["maxmemory-policy"])
+
+
+def cache_databases(values: Mapping[str, Any]) -> list[int]:
+    """Return the only databases that keys are evicted from, or [] if there is no such list."""
+    return [int(word) for word in values.get("cache-databases", "").split()[1:]]

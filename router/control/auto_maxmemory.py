@@ -1,0 +1,86 @@
+"""Keeps `maxmemory` at the advice while the container's limit and the server's shape change."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from actors.system.container import has_memory_limit, memory_bytes
+from router.config import Config, set_failed
+from router.config.auto_memory import TooLittleMemory, automatic_maxmemory, is_automatic
+from router.control.maintenance.scheduler import Operation, Scheduler
+from router.control.supervisor.fanout import Fanout
+
+CHECK_SECONDS: Final = 1.0
+CAUSES: Final = frozenset({"maxmemory-auto", "maxmemory", "memory-limit"})
+
+logger = logging.getLogger("shardis")
+
+
+class AutoMaxmemory:
+    """`may_split()` tells whether `shards auto` is on."""
+
+    def __init__(
+        self, config: Config, scheduler: Scheduler, fanout: Fanout, may_split: Callable[[], bool]
+    ) -> None:
+        self._config, self._scheduler, self._fanout = config, scheduler, fanout
+        self._may_split = may_split
+        self._limit = self._last_reading = memory_bytes()
+        self._was_limited = has_memory_limit()
+        self._last: int = config["maxmemory"]  # the last usable advice
+        self._problem = ""
+
+    def check(self, changes: Mapping[str, Any]) -> None:
+        """Raise SetError if a CONFIG SET would leave an automatic `maxmemory` no room for data."""
+        causes = changes.keys() & CAUSES
+        if causes and is_automatic(self._config, changes):
+            limit = changes.get("memory-limit") or memory_bytes()
+            try:
+                automatic_maxmemory(self._config.values, limit, may_split=self._may_split())
+            except TooLittleMemory as error:
+                raise set_failed(min(causes), str(error)) from None
+
+    def resolve(self, changes: Mapping[str, Any]) -> dict[str, int]:
+        """Update `maxmemory` after `changes` were committed. Return it if it had to change."""
+        if changes.keys() & CAUSES:
+            self._limit, self._was_limited = memory_bytes(), has_memory_limit()
+        if (wanted := self._wanted()) == self._config["maxmemory"]:
+            return {}
+        self._config.derive("maxmemory", wanted)
+        if is_automatic(self._config):
+            logger.info("maxmemory is now %d MB of %d MB", wanted >> 20, self._limit >> 20)
+        return {"maxmemory": wanted}
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            if is_automatic(self._config):
+                self._read_limit()
+            if self._wanted() != self._config["maxmemory"]:
+                async with self._scheduler.run(Operation.CONFIGURE):
+                    if changes := self.resolve({}):
+                        await self._fanout.broadcast({"op": "config", "changes": changes})
+
+    def _wanted(self) -> int:
+        config = self._config
+        if not is_automatic(config):
+            return int(config.requested("maxmemory"))
+        try:
+            may_split = self._may_split()
+            self._last = automatic_maxmemory(config.values, self._limit, may_split=may_split)
+            self._problem = ""
+        except TooLittleMemory as error:
+            if self._problem != str(error):
+                self._problem = str(error)
+                logger.warning("Keeping maxmemory as it is: %s", error)
+        return self._last
+
+    def _read_limit(self) -> None:
+        """An unreadable cgroup file looks like a higher limit, or like none."""
+        reading, is_limited = memory_bytes(), has_memory_limit()
+        is_confirmed = reading == self._last_reading and (is_limited or not self._was_limited)
+        if reading < self._limit or is_confirmed:
+            self._limit, self._was_limited = reading, is_limited
+        self._last_reading = reading
