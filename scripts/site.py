@@ -45,7 +45,7 @@ CHAPTERS = {
         *("newer-commands", "search", "modules"),
     ),
     "Administration": (
-        *("production", "deploy", "configuration", "security", "memory", "sizing"),
+        *("production", "deploy", "configuration", "security", "memory", "cache", "sizing"),
         *("persistence", "backup", "operations", "upgrading", "promises"),
         *("monitoring", "troubleshooting", "known-issues"),
     ),

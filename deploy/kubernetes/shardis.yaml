@@ -12,8 +12,8 @@ data:
     protected-mode no
     dir /data
     appendonly yes
-    # Keep this below the container's limit, to leave room for client buffers and process overhead.
-    maxmemory 2900mb
+    # Derive maxmemory from the container's limit.
+    maxmemory-auto yes
 ---
 apiVersion: v1
 kind: Service

@@ -27,6 +27,8 @@ class Statistics:
     data_bytes: int = 0
     calls: Mapping[str, int] = field(default_factory=dict)  # since startup, by command name
     is_cluster_node: bool = False
+    evicts: bool = False  # it has evicted keys, by one of Redis's policies
+    databases: int = 0  # that have keys
     indexes: Sequence[list[str]] = ()  # the FT.CREATE command of each search index
 
 
@@ -58,6 +60,9 @@ class Monitor(Client):
             int(after.get("used_memory", 0)),
             {name.upper(): one.get("calls", 0) for name, one in parse_commands(after).items()},
             after.get("cluster_enabled") == "1",
+            after.get("evicted_keys", "0") != "0"
+            and not after.get("eviction_policy", "").endswith("-density"),
+            len(parse_keyspace(after)),
         )
 
     def _info(self) -> dict[str, str]:

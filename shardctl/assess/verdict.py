@@ -180,6 +180,10 @@ def _notes(profile: Profile, statistics: Statistics) -> Iterator[str]:
         yield "With a dataset this large, a fixed shard count makes saves and restarts faster."
     if profile.has_appends:
         yield "A capture does not show compaction rules. With them, the server keeps one shard."
+    if statistics.evicts:
+        yield "The server evicts keys. On most traffic, the density policies miss less often."
+        if statistics.databases > 1:
+            yield "With cache-databases, it would evict only from the databases that you name."
     if statistics.is_cluster_node:
         yield "This is one node of a cluster. The comparison is with that node alone."
     if not statistics.calls:

@@ -34,6 +34,15 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
         theirs["maxmemory"] = str(sum(limits) if all(limits) else 0)
     if ours["appendonly"] == "yes":  # never turn it off: a restart would load a stale AOF
         theirs.pop("appendonly", None)
+    source, memory = sources[0].info(), target.optional_info("memory")
+    if "maxmemory_auto" in memory:  # a shardis server that has these directives
+        ours |= target.settings("maxmemory-auto", "cache-databases")
+        if source.get("maxmemory_auto") == "1":
+            theirs["maxmemory-auto"] = "yes"
+        if caches := source.get("cache_databases"):
+            theirs["cache-databases"] = f"{source['eviction_policy']} {caches}"
+        if "1" in (source.get("maxmemory_auto"), memory["maxmemory_auto"]):
+            theirs.pop("maxmemory", None)  # a number would override the container's limit
     if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
         theirs.pop(EVENTS, None)
     found = {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}

@@ -1,4 +1,7 @@
-"""Checks that the keys to be restored fit in the server's memory, so that it evicts nothing."""
+"""Checks that the keys to be restored fit in the server's memory, so that it evicts nothing.
+
+Only the keys of cache databases may go, so those count as room.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ import click
 
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of
+from shardctl.common.caches import cache_bytes, cache_databases
 from shardctl.common.client import Client
 from shardctl.common.escaping import printable
 from shardctl.common.status import parse_info
@@ -37,6 +41,7 @@ class Room(NamedTuple):
 def read_room(client: Client) -> Room:
     info = parse_info(client.call("INFO", "memory", "stats"))
     used, evicted = int(info["used_memory"]), int(info["evicted_keys"])
+    used, evicted = used - cache_bytes(info), 0 if cache_databases(info) else evicted
     machine = int(info.get("total_system_memory", 0)) or 1 << 62
     room = Room(max(machine - used, 0), "the machine's memory", evicted)
     if limit := int(info["maxmemory"]):

@@ -11,9 +11,11 @@ import click
 
 from protocol.settings.words import text_of
 from shardctl.backup.values import Values
+from shardctl.common.caches import cache_databases
 from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
+from shardctl.common.status import parse_info
 from shardctl.undo import needs, staging
 from shardctl.undo.memory import MARGIN, index_bytes, read_room
 from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
@@ -116,10 +118,12 @@ class Operation:
             raise UndoError("two counters number the same keys. Name only the one that issues IDs")
         wanted = [one for one in self.transfers if one.keys]
         lacking = needs.missing(client, needs.TO_STAGE)
-        spare = staging.spare_databases(client, self._reserved)
+        caches = cache_databases(parse_info(client.call("INFO", "memory")))
+        spare = staging.spare_databases(client, [*self._reserved, *caches])
         if self._stored.database is None:  # leave enough databases for staging in later runs
             targets = [one.target for one in self.transfers]
-            self._stored.database = [*spare[len(targets) :], *targets, 0][0]
+            places = [*spare[len(targets) :], *targets, 0, *spare]
+            self._stored.database = min(places, key=caches.__contains__)
         self._pairs = list(zip(spare, wanted, strict=False))
         self._why_unstaged = lacking and f"the server does not allow {lacking}"
         if len(spare) < len(wanted):

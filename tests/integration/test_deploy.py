@@ -126,12 +126,12 @@ def test_the_container_takes_the_commands_of_the_redis_image(
 
 
 @pytest.mark.parametrize("name", ["helm/shardis/values.yaml", "kubernetes/shardis.yaml"])
-def test_a_pod_s_maxmemory_is_within_our_advice(name: str) -> None:
+def test_a_pod_takes_our_advice_which_is_no_less_than_its_last_fixed_maxmemory(name: str) -> None:
     text = (DEPLOY / name).read_text()
+    assert re.search(r'^maxmemory: ""$|^ +maxmemory-auto yes$', text, re.MULTILINE)
     cpus, gigabytes = map(int, re.findall(r'limits: {cpu: "(\d+)", memory: (\d+)Gi', text)[0])
     replication = replication_bytes({"repl-backlog-size": 64 << 20})
-    advised = advised_maxmemory(gigabytes << 30, cpus, cpus, replication)
-    assert int(re.findall(r"maxmemory:? (\d+)mb", text)[0]) << 20 <= advised
+    assert advised_maxmemory(gigabytes << 30, cpus, cpus, replication) >= 2900 << 20
 
 
 def test_the_changelog_begins_with_this_version() -> None:

@@ -893,3 +893,17 @@ def test_a_user_needs_no_access_to_the_receipts(scene, multi, rules, reads, writ
     plan, _, report = output.partition("Write them")
     assert ("nor see what earlier runs" in plan) != reads
     assert ("cannot leave a receipt" in plan) == ("left no receipt" in report) != writes
+
+
+def test_a_full_cache_is_room_and_gets_neither_staged_keys_nor_the_receipt(own_server, tmp_path):
+    caches = "allkeys-lru " + " ".join(map(str, range(3, 16)))
+    server = own_server(workers=1, extra=("--cache-databases", caches))
+    scene, value = Scene(server.port, tmp_path), "x" * 20_000
+    with scene.client, redis.Redis(port=server.port, db=3) as cache:
+        scene.flush_after("; ".join(f"SET job:{number} {value}" for number in range(200)))
+        scene.client.config_set("maxmemory", "12mb")
+        for number in range(1000):
+            cache.set(number, value)
+        scene.undo()
+        assert scene.client.dbsize() == 200
+        assert {name for name in scene.client.info("keyspace")} == {"db0", "db1", "db3"}

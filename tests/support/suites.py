@@ -122,6 +122,7 @@ LONG = [
     *files("integration/search", "indexes settings tenants waits"),
     *files("integration", "released_interfaces"),
     *files("meta", "launcher"),
+    *files("integration", "cache_databases memory_pressure"),
     *files("checking", "slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),

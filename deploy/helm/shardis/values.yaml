@@ -18,8 +18,8 @@ tls:
 # With 1, replies wait for a replica, and no single failure loses an acknowledged write.
 minSyncReplicas: 0
 
-# Keep this below the memory limit, to leave room for buffers and process overhead.
-maxmemory: 2900mb
+# If this is empty, the server derives it from the memory limit below, and follows that limit.
+maxmemory: ""
 # More lines for shardis.conf.
 config: ""
 # Use whole CPUs: the limit sets the default numbers of shards and workers.

@@ -84,7 +84,11 @@ spec:
             - {name: SHARDIS_MIN_SYNC_REPLICAS, value: {{ .Values.minSyncReplicas | default 0 | quote }}}
             - name: SHARDIS_CONFIG
               value: |
+                {{- if .Values.maxmemory }}
                 maxmemory {{ .Values.maxmemory }}
+                {{- else }}
+                maxmemory-auto yes
+                {{- end }}
                 tls-auth-clients {{ ternary "yes" "no" .Values.tls.authClients }}
                 {{- if .Values.metrics.enabled }}
                 dashboard-port 8379

@@ -176,3 +176,93 @@ def test_the_pool_survives_any_change_of_the_keyspace(seed: int, samples: int) -
                 model = {each for each in model if keyspace.look(0, each)}
         evictor.check()
         assert keyspace.size(0) == len(model)
+
+
+def use(keyspace, numbers, seconds):
+    for _ in range(seconds):
+        keyspace.now_ms += 1000
+        for number in numbers:
+            assert keyspace.read_string(0, key(number)) is not None
+
+
+def cache(policy=b"allkeys-density", size=lambda number: 100, now_ms=1_700_000_000_000):
+    keyspace, evictor = filled(policy, lfu=policy.endswith(b"lfu"))
+    keyspace.now_ms = now_ms
+    for number in range(KEYS):
+        keyspace.set_string(0, key(number), bytes(size(number)))
+    return keyspace, evictor
+
+
+def share_below(gone, bound):
+    return sum(number < bound for number in gone) / len(gone)
+
+
+def test_density_evicts_large_keys_before_small_ones_of_the_same_age():
+    keyspace, evictor = cache(size=lambda number: 10_000 if number < KEYS // 2 else 100)
+    assert share_below(evicted_first(keyspace, evictor, KEYS // 4), KEYS // 2) > 0.95
+
+
+@pytest.mark.parametrize("then", ["nothing", "overwrite", "expire", "rename", "many reads"])
+def test_density_counts_the_seconds_in_which_a_key_was_used(then):
+    keyspace, evictor = cache()
+    popular = range(KEYS // 2, KEYS)
+    use(keyspace, popular, 20)  # past the counter's limit
+    use(keyspace, [*range(KEYS // 2)] * (20 if then == "many reads" else 1), 1)
+    for number in popular:
+        if then == "overwrite":
+            keyspace.set_string(0, key(number), bytes(200))
+        elif then == "expire":
+            keyspace.set_expire(0, key(number), keyspace.now_ms * 2)
+        elif then == "rename":
+            keyspace.rename(0, key(number), b"other")
+            keyspace.rename(0, b"other", key(number))
+    keyspace.now_ms += 10_000
+    assert share_below(evicted_first(keyspace, evictor, KEYS // 4), KEYS // 2) > 0.95
+
+
+@pytest.mark.parametrize("days", [12, 13, 100])
+@pytest.mark.parametrize("now_ms", [1_700_000_000_000, ((100 << 24) - 5) * 1000])
+def test_under_density_an_old_key_never_looks_new(days, now_ms):
+    keyspace, evictor = cache(now_ms=now_ms)
+    keyspace.now_ms += (1 << 20) * 1000 if days == 12 else days * 86_400_000
+    use(keyspace, range(KEYS // 2, KEYS), 1)
+    keyspace.now_ms += 60_000
+    assert share_below(evicted_first(keyspace, evictor, KEYS // 4), KEYS // 2) > 0.95
+
+
+@pytest.mark.parametrize("before", [b"allkeys-lru", b"allkeys-lfu", b"noeviction"])
+def test_a_change_to_density_keeps_the_hot_keys(before):
+    keyspace, evictor = cache(before, size=lambda number: 100 if number < KEYS // 2 else 400)
+    keyspace.now_ms += 600_000
+    use(keyspace, [*range(KEYS // 2, KEYS)] * 10, 10)
+    keyspace.lfu = False
+    evictor.configure(b"allkeys-density", 10)
+    assert share_below(evicted_first(keyspace, evictor, KEYS // 4), KEYS // 2) > 0.95
+
+
+def test_under_density_a_huge_key_in_use_outlasts_a_cache_that_turns_over_in_a_second():
+    keyspace, evictor = cache(size=lambda number: 1 if number else 20 << 20)
+    for second in range(5):
+        use(keyspace, [0], 1)
+        for number in range(KEYS * 3):
+            keyspace.set_string(0, b"new:%d:%d" % (second, number), b"v")
+            assert evictor.evict()
+    keyspace.now_ms += 60_000
+    assert 0 in evicted_first(keyspace, evictor, KEYS // 2)
+
+
+@pytest.mark.parametrize("policy", [b"allkeys-density", b"allkeys-random", b"volatile-lru"])
+def test_only_the_cache_databases_are_evicted_whatever_was_swapped_after_the_sample(policy):
+    keyspace, evictor = filled(policy)
+    evictor.configure(policy, 10, [1, 3])
+    for database in range(4):
+        for number in range(50):
+            keyspace.set_string(database, key(number), b"%d" % database, 1 << 50)
+    assert evictor.evict()
+    kept = keyspace.size(1)
+    keyspace.swap(0, 1)
+    while evictor.evict():
+        evictor.check()
+    assert [keyspace.size(database) for database in range(4)] == [kept, 0, 50, 0]
+    with pytest.raises(ValueError, match="no such database"):
+        evictor.configure(policy, 10, [4])

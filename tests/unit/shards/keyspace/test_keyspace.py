@@ -72,7 +72,9 @@ def test_a_value_comes_back_in_the_encoding_redis_gives_it(
     keyspace.check()
 
 
-@pytest.mark.parametrize("length", [0, 1, 23, 255, 65536, 2**24 - 1, 2**24, 2**24 + 7])
+@pytest.mark.parametrize(
+    "length", [0, 1, 23, 255, 65536, 2**20 - 1, 2**20, 2**24 - 1, 2**24, 2**24 + 7]
+)
 def test_a_key_may_be_of_any_length(keyspace: Keyspace, length: int) -> None:
     key = b"k" * length
     other = b"k" * max(length - 1, 0) + b"K"

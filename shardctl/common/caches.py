@@ -1,0 +1,14 @@
+"""Reads what INFO memory says about `cache-databases`. Redis and older servers have none."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+
+def cache_databases(info: Mapping[str, str]) -> list[int]:
+    return [int(number) for number in info.get("cache_databases", "").split()]
+
+
+def cache_bytes(info: Mapping[str, str]) -> int:
+    """Return the memory that the server's operator has declared free to evict."""
+    return int(info["mem_cached"]) if cache_databases(info) else 0

@@ -1,0 +1,63 @@
+"""`maxmemory-auto` with a simulated cgroup."""
+
+import asyncio
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from actors.system.footprint import advised_maxmemory
+from router.command_line import read_command_line
+from router.config import auto_memory
+from router.control import auto_maxmemory
+from router.control.auto_maxmemory import AutoMaxmemory
+from router.control.maintenance.scheduler import Scheduler
+
+GB, MACHINE = 1 << 30, 64
+
+
+def follow(monkeypatch, readings, *, may_split=False, file=None):
+    """Return the configuration and each new maxmemory, for one reading of the limit per check."""
+    options = "--maxmemory-auto", "yes", "--io-workers", "1", "--shards", "1"
+    config, pending = read_command_line([*filter(None, [file]), *options]), list(readings)
+    monkeypatch.setattr(auto_maxmemory, "memory_bytes", lambda: int(pending[0] * GB))
+    monkeypatch.setattr(auto_maxmemory, "has_memory_limit", lambda: pending[0] < MACHINE)
+    monkeypatch.setattr(auto_memory, "default_shards", lambda: 4)
+    fanout = MagicMock(broadcast=AsyncMock())
+
+    async def sleep(_):
+        del pending[0]
+        if not pending:
+            raise TimeoutError
+
+    monkeypatch.setattr(auto_maxmemory, "asyncio", MagicMock(sleep=sleep))
+    with pytest.raises(TimeoutError):
+        asyncio.run(AutoMaxmemory(config, Scheduler(), fanout, lambda: may_split).run())
+    return config, [call.args[0]["changes"]["maxmemory"] for call in fanout.broadcast.mock_calls]
+
+
+@pytest.mark.parametrize(
+    ("readings", "limits"),
+    [
+        ([2, 2, 1], [2, 1]),
+        ([2, 2, 4, 4], [2, 4]),
+        ([2, 2, 8, 2], [2]),  # one unreadable file has uncovered an ancestor's limit
+        ([2, 2, MACHINE, MACHINE, MACHINE], [2]),
+        ([MACHINE, MACHINE, 2], [MACHINE, 2]),
+        ([2, 2, 0.1, 0.1, 1, 1], [2, 1]),  # the advice for 0.1 would be 0, which means no limit
+    ],
+)
+def test_it_follows_only_a_limit_that_it_can_trust(monkeypatch, readings, limits):
+    _, found = follow(monkeypatch, readings)
+    assert found == [advised_maxmemory(limit * GB, 1, 1) for limit in limits]
+
+
+def test_it_leaves_room_for_the_most_shards_that_the_server_may_choose(monkeypatch):
+    assert follow(monkeypatch, [2, 2], may_split=True)[1] == [advised_maxmemory(2 * GB, 1, 4)]
+
+
+def test_a_rewrite_stores_the_request_and_not_the_number(monkeypatch, tmp_path):
+    (file := tmp_path / "shardis.conf").write_text("maxmemory 0\n")
+    config, (maxmemory,) = follow(monkeypatch, [2, 2], file=str(file))
+    assert config.show("maxmemory") == str(maxmemory)
+    config.rewrite(False, [], lambda *_: None)
+    assert {"maxmemory 0", "maxmemory-auto yes"} <= set(file.read_text().splitlines())
