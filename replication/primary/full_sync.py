@@ -184,8 +184,10 @@ class FullSync:
     def relieve(self) -> None:
         """If memory is short, move the buffer to disk, and take the shards' copies off them."""
         is_short = PRESSURE.level >= Level.GIVE_BACK
-        if is_short and self.diskless and not self._reads_ahead and self._disk.is_usable:
-            self._reads_ahead = PRESSURE.held_bytes(Holder.SNAPSHOTS) >= COPIES_BYTES_MIN
+        if self.diskless and not self._reads_ahead and self._disk.is_usable:
+            # Begin halfway to a shortage, because the shards go on copying until they are done.
+            room = 0 if is_short else PRESSURE.room_until(Level.GIVE_BACK)
+            self._reads_ahead = PRESSURE.held_bytes(Holder.SNAPSHOTS) >= max(room, COPIES_BYTES_MIN)
         if is_short or self._reads_ahead:
             self.spill.write_until(self.spill.backlog.end)
             self.changed.set()

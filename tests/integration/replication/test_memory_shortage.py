@@ -1,9 +1,14 @@
-"""A replica that does not read is dropped before its primary runs out of memory, but no sooner."""
+"""A replica that does not read is dropped before its primary runs out of memory, but no sooner.
 
+The primary's directory is a tmpfs, to which it must not spill. test_full_primary.py has a disk.
+"""
+
+import tempfile
 from random import Random
 
 import pytest
 
+from actors.system.disk_space import is_in_memory
 from tests.production.meters import PeakMemory
 from tests.support.replicas import OK, ManualReplica, await_info, follow, info, running
 
@@ -14,13 +19,21 @@ TIGHT_MB, AMPLE_MB = 370, 800
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 
-def write_all(server, command, *args):
+@pytest.fixture
+def directory():
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as name:
+        assert is_in_memory(name)
+        yield name
+
+
+def write_all(server, command, *args, may_refuse=False):
     """Run a command on each of 150 MB of keys, and return the server's peak memory in MB."""
     with server.client() as client, PeakMemory(server) as memory:
         peak = 0
         for first in range(0, KEYS, 30):
             replies = client.pipeline([(command, key, *args) for key in range(first, first + 30)])
-            assert set(replies) <= {OK, b":%d\r\n" % len(VALUE)}
+            served = {one for one in replies if not (may_refuse and one.startswith(b"-OOM"))}
+            assert served <= {OK, b":%d\r\n" % len(VALUE)}
             peak = max(peak, memory.take() >> 20)
     return peak
 
@@ -34,15 +47,15 @@ def write_all(server, command, *args):
         pytest.param(True, ("SET", VALUE), 2, id="both"),
     ],
 )
-def test_a_stalled_replica_takes_only_free_memory(is_syncing, write, shards, limit):
-    with running("--memory-limit", f"{limit}mb", shards=shards) as primary:
+def test_a_stalled_replica_takes_only_free_memory(is_syncing, write, shards, limit, directory):
+    with running("--memory-limit", f"{limit}mb", "--dir", directory, shards=shards) as primary:
         write_all(primary, "SET", VALUE)
         with ManualReplica(primary, "capa", "eof") as stalled:
             assert stalled.psync() == "+FULLRESYNC"
             if not is_syncing:
                 stalled.read_diskless_rdb()
                 stalled.ack()
-            peak = write_all(primary, *write)
+            peak = write_all(primary, *write, may_refuse=limit == TIGHT_MB)
             if limit == AMPLE_MB:
                 assert peak > TIGHT_MB
                 if is_syncing:
@@ -52,6 +65,7 @@ def test_a_stalled_replica_takes_only_free_memory(is_syncing, write, shards, lim
             assert peak < limit
             stalled.await_close()
         assert "little memory is left" in primary.log()
+        assert "its file system is in memory" in primary.log()
         await_info(primary, connected_slaves=0)
         with running(shards=1) as replica:
             follow(replica, primary)
