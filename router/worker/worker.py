@@ -35,6 +35,7 @@ from lua.memory_watch import MemoryWatch
 from protocol.commands import Command
 from protocol.errors import STUCK
 from protocol.scan_pages import reset_scan_stats, scan_stats
+from protocol.settings.eviction import NO_EVICTION, eviction_policy
 from protocol.settings.replica_mode import enforced_maxmemory
 from protocol.slots import key_slot
 from protocol.strategies import FanOut
@@ -47,6 +48,7 @@ from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.dispatch.event_order import eventless_commands, ordered_classes
 from router.worker.dispatch.expectation import Expectation
 from router.worker.dispatch.pacing import Pacer
+from router.worker.dispatch.room import InFlightLimits
 from router.worker.host import Host
 from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
@@ -149,6 +151,8 @@ class Worker(Host):
             self.loop,
             self.schedule_flush,
         )
+        if dispatcher.pacer is not None:
+            self.connections.memory.on_reading = InFlightLimits(dispatcher).update
         self.connections.tls.context = boot.tls
         if index != REPLICATOR:
             self.connections.balancer = Balancer(
@@ -224,6 +228,7 @@ class Worker(Host):
         self.monitors.tell_router(self.control)
         self._run_reactor()
         keep_freed_buffers()
+        self.connections.memory.trims = True
         self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
         assert self.dispatcher.subscriptions is not None
         self.dispatcher.subscriptions.gathers = True
@@ -267,7 +272,7 @@ class Worker(Host):
 
     def bytes_until_oom(self) -> int | None:
         maximum = enforced_maxmemory(self.settings)
-        if not maximum or self.settings["maxmemory-policy"] != "noeviction":
+        if not maximum or eviction_policy(self.settings) != NO_EVICTION:
             return None
         return maximum - int(self.boot.page.total("limited_memory"))
 
@@ -505,7 +510,9 @@ class Worker(Host):
     def _has_unanswered(self) -> bool:
         has_held = self.holding is not None and self.holding.replies.bytes
         return bool(self.barriers or self.clients.has_batches or has_held) or any(
-            session is not None and session.unanswered and not session.blocked
+            session is not None
+            and session.unanswered
+            and not (session.blocked or session.is_held_in_shard)
             for session in self.dispatcher.sessions
         )
 
@@ -579,7 +586,7 @@ class Worker(Host):
         now = time.monotonic()
         self.dispatcher.refuse_busy_reads()
         self.connections.sweep()
-        busy |= self.connections.output_guard.is_watching
+        busy |= self.connections.memory.is_watching
         trim_links()
         if self.connections.balancer is not None:
             self.connections.balancer.poll()

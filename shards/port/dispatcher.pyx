@@ -23,9 +23,13 @@ from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
 from sessions.core.dispatcher cimport Dispatcher
-from sessions.buffers.output cimport Block, Output, block_new, output_append_block
+from sessions.buffers.output cimport (
+    CHUNK_BYTES, OUTPUT_KEEP_BYTES, Block, Output, block_new, output_append_block, output_borrow,
+    output_limit_tail,
+)
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.push.tracking cimport Trackers
+from sessions.core.rules cimport is_short, note_traffic
 from sessions.core.session cimport (
     ATTENTION_ASKING, HOLD, STATE_BLOCKED, STATE_CLOSING, STATE_SHARD_FULL, TAKEN, WAIT, Session,
 )
@@ -105,6 +109,11 @@ cdef bint has_too_much_output(Session session) noexcept:
     """Whether a client exceeds client-output-buffer-limit, or maxmemory-clients all by itself."""
     return session.id != 0 and (session.exceeds_output_limit() or (
         0 < session.rules.client_limit < session.unsent() and not session.no_evict))
+
+
+cdef int heed_memory(Session session, size_t replied) except -1:
+    note_traffic(session.rules, replied)
+    return session.heed_unread() if is_short(session.rules) else 0
 
 
 cdef void release_blob_block(void *block) noexcept nogil:
@@ -558,7 +567,8 @@ cdef class LocalDispatcher(Dispatcher):
 
     cdef bint memory_full(self) except -1:
         cdef Runner runner = self.executor.runner
-        return self.memory_maximum != 0 and not runner.memory_limit.make_room()
+        return (self.memory_maximum or runner.memory_limit.is_pressed) and (
+            not runner.memory_limit.make_room())
 
     cdef int submit_exec(self, Session session, const char *raw) except -1:
         """Run the queue here and now, unless a key is locked or the router must be asked."""
@@ -666,6 +676,7 @@ cdef class LocalDispatcher(Dispatcher):
                             runner.shard.blob = NULL
                     elif unlikely(ran & RAN_BLOB):
                         self._append_blob(output)
+                    output_limit_tail(output)
                 raw += header.length
         finally:
             effects_end(store)
@@ -679,6 +690,8 @@ cdef class LocalDispatcher(Dispatcher):
         self._send_served()
         if not session.is_dirty:
             session.mark_dirty()
+        if unlikely(output.first != NULL):
+            heed_memory(session, CHUNK_BYTES)
         if has_too_much_output(session):
             session.state |= STATE_CLOSING
         return 0
@@ -762,6 +775,9 @@ cdef class LocalDispatcher(Dispatcher):
                 self._append_blob(output)
                 start = 0
             replied += out.used - start
+            if unlikely(out.used > OUTPUT_KEEP_BYTES // 2):
+                output_limit_tail(output)
+                output_borrow(output)
             if unlikely(ran & RAN_BLOCKED):
                 self._block(session, call)
             if unlikely(self.tracking.due):
@@ -769,6 +785,7 @@ cdef class LocalDispatcher(Dispatcher):
             if unlikely(has_notes(serving)):
                 serving.serve(self.running)
             if unlikely(replied > OUTPUT_CHECK_BYTES):
+                heed_memory(session, replied)
                 replied = 0
                 if has_too_much_output(session):
                     session.state |= STATE_CLOSING

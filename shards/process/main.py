@@ -366,7 +366,7 @@ class ShardProcess:
             case "config":
                 self.config.apply(message["changes"])
                 self.guard.refresh()
-                if not {"maxmemory", "maxmemory-policy"}.isdisjoint(message["changes"]):
+                if message["changes"].keys() & {"maxmemory", "maxmemory-policy", "cache-databases"}:
                     self.cron.evict_now()
                 if self.port is not None:
                     self.port.connections.apply_tls(message["changes"])
@@ -404,6 +404,8 @@ class ShardProcess:
                 return True
             case "load-scripts":  # SCRIPT LOAD or FLUSH, shared across a sentinel group
                 return self._load_scripts(message["texts"], flush=message["flush"])
+            case "resume-indexes":
+                self.indexing.resume()
             case "abandon-index":
                 return self.indexing.abandon(message)
             case "purge":

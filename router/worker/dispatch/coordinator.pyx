@@ -819,7 +819,7 @@ cdef class Coordination(MergedRequest):
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
         if self.batches.pacer is not None:
-            self.batches.pacer.spend(session.slot, self.duration_ns)
+            self.batches.pacer.spend(session.slot, self.duration_ns, size)
         session.complete_pending(self.sequence)
         return self.advance()
 

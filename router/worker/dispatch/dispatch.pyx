@@ -10,8 +10,8 @@ Invariants, and where they are kept:
 - Messages from a dead shard process are ignored: the epoch (receiving).
 """
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import F
-from protocol.errors import OUT_OF_MEMORY
 from sessions.push.subscriptions import subscribe_message
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -22,9 +22,10 @@ from actors.ipc.move_targets cimport clear_row
 from actors.ipc.rounds cimport Rounds
 from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
-    CANCEL_ENDED, MESSAGE_TURN, RUN_LOCKS, RUN_WAIT, TURN_END, TURN_PAUSE, CommandHeader,
-    TurnHeader,
+    CANCEL_ENDED, MESSAGE_CANCEL, MESSAGE_TURN, RUN_LOCKS, RUN_WAIT, TURN_END, TURN_PAUSE,
+    CancelHeader, CommandHeader, TurnHeader,
 )
+from protocol.held_clients cimport CANCEL_HOLD
 from protocol.native cimport unlikely
 from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
@@ -185,7 +186,7 @@ cdef class WorkerDispatcher(WorkerState):
                     shard = SEVERAL_SHARDS      # it may use undeclared keys
             if unlikely(shard < 0):
                 if spec.flags & FLAG_DENYOOM and session.pinned < 0 and self.memory_full():
-                    session._refuse(spec.id, OUT_OF_MEMORY)
+                    session._refuse(spec.id, PRESSURE.oom_error)
                     return TAKEN
                 return HOLD if stops else self.coordinator.begin(session, spec, raw)
             if unlikely(may_follow(self.coordinator.bundler, session)) and not stops:
@@ -293,6 +294,13 @@ cdef class WorkerDispatcher(WorkerState):
         self.script_backoff.pop(session.slot, None)
         unlink_command(self, session)
         return Batches.remove(self, session)
+
+    cdef int release_hold(self, Session session, int32_t shard) except -1:
+        cdef CancelHeader header = CancelHeader(
+            MESSAGE_CANCEL, CANCEL_HOLD, [0, 0], self.shards[shard].epoch, session.slot, 0)
+        if self.shards[shard].up:
+            send_control(self, shard, &header, sizeof(header))
+        return 0
 
     def refuse_busy_reads(self):
         """Answer BUSY to the reads in flight to a shard whose script has become busy."""

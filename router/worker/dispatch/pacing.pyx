@@ -14,13 +14,15 @@ cdef enum:
     GROWTH_MAX = 4              # of a window over the previous one
     COST_NS_MIN = 100
     IDLE_MS = 500
+    FIRST_REPLY_BYTES = 192 << 10   # assumed for each command of a first window
 
 
 cdef void start_over(Pacer pacer, Window *window) noexcept:
+    cdef size_t fitting = max(pacer.reply_bytes_max // <size_t>FIRST_REPLY_BYTES, <size_t>1)
     cdef int kind
     for kind in range(<int>KINDS):
-        window.cost_ns[kind] = pacer.budget_ns // <uint32_t>(
-            FIRST_SIMPLE_COMMANDS if kind < SIMPLE_KINDS else FIRST_SLOW_COMMANDS)
+        window.cost_ns[kind] = pacer.budget_ns // <uint32_t>min(fitting, <size_t>(
+            FIRST_SIMPLE_COMMANDS if kind < SIMPLE_KINDS else FIRST_SLOW_COMMANDS))
 
 
 cdef void add_window(Pacer pacer) noexcept:
@@ -51,6 +53,7 @@ cdef class Pacer:
 
     def __cinit__(self, uint32_t budget_ns=BUDGET_NS):
         self.budget_ns = budget_ns
+        self.reply_bytes_max = <size_t>FIRST_SIMPLE_COMMANDS * <size_t>FIRST_REPLY_BYTES
 
     def __dealloc__(self):
         buffer_free(&self.windows)
@@ -74,7 +77,9 @@ cdef class Pacer:
         window.kinds |= <uint32_t>1 << kind
         window.charged_ns += window.cost_ns[kind]
 
-    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds) noexcept:
+    cpdef void spend(self, uint32_t slot, uint64_t nanoseconds, size_t reply_bytes=0) noexcept:
+        if unlikely(reply_bytes * self.budget_ns > nanoseconds * self.reply_bytes_max):
+            nanoseconds = reply_bytes * self.budget_ns // self.reply_bytes_max
         window_of(self, slot).spent_ns += nanoseconds
 
     def check(self):

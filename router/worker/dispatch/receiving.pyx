@@ -9,13 +9,13 @@ from libc.stdint cimport int32_t, uint8_t, uint32_t, uintptr_t
 from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link, Message, message_move_zmq, message_release, zmq_message_close
-from protocol.buffer cimport buffer_append
 from protocol.claim_part cimport CLAIMS
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_SLOW, PART_UNBLOCKED, ClaimHeader,
     ForwardHeader, PartHeader, ReadHeader, ReplyHeader,
 )
+from protocol.held_clients cimport PART_HELD
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.oversize cimport PART_OVERSIZE
@@ -32,15 +32,19 @@ from router.worker.dispatch.shard_set cimport shard_add, shard_after, shard_remo
 from router.worker.dispatch.state cimport WorkerState, executed_of, duplicate
 from router.worker.dispatch.weighing cimport WEIGHED_BYTES_MIN, weigh_reply
 from sessions.buffers.output cimport (
-    Block, Output, _release_buffer, block_free, block_new, output_append_block,
+    Block, Output, block_free, block_new, output_append, output_append_block, release_buffer,
 )
 from sessions.buffers.ring cimport Pending, ring_at, ring_has
+from sessions.core.rules cimport note_traffic
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, STATE_BLOCKED, STATE_CLOSED, STATE_SHARD_FULL, Session,
 )
 from sessions.push.ordering cimport MessageOrder, is_in_flight
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
+
+cdef enum:
+    BULK_BYTES_GUESS = 512 << 10    # for a large reply, until it has arrived
 
 # From one link. Then the replies are written out, while they are still in the CPU's cache.
 cdef Knob RECEIVED_BYTES_MAX = knob("received-bytes", 512 << 10, lowest=256)
@@ -133,7 +137,7 @@ cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
             mark_due(worker, shard, False)
             worker.receive_due = True
             break
-    return 0
+    return note_traffic(worker, received)
 
 
 cdef bint wake_publishers(WorkerState worker) noexcept:
@@ -247,6 +251,8 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
                     const char *data) except -1:
     cdef ShardState *state = &worker.shards[shard]
     cdef Output *output
+    if unlikely(part.flags & PART_HELD):
+        session.note_held(shard, part.sequence)
     if unlikely(not ring_has(&session.ring, part.sequence)):
         if not drop_late_reply(worker, session, part):
             raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
@@ -264,13 +270,15 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
             take_returned(worker, session, pending, part, data)
     elif likely(not session.state & STATE_CLOSED):
         output = session.output_for(part.sequence)
-        buffer_append(&output.tail, data, part.bytes)
+        output_append(output, data, part.bytes)
     if unlikely(session.pinned >= 0):
         executed_of(worker, session.slot)[0] += executed_ns(part)
         if unlikely(slow_count(part)):
             worker.slow_commands[session.slot] = slow_commands(part, data)
     elif not worker.single and worker.pacer is not None:
-        worker.pacer.spend(session.slot, executed_ns(part))
+        worker.pacer.spend(
+            session.slot, executed_ns(part),
+            part.bytes + (<size_t>BULK_BYTES_GUESS if part.flags & PART_BULK else 0))
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
             worker.host.note_slow_client(session)
@@ -303,6 +311,11 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     return 0
 
 
+cdef void pace_block(WorkerState worker, const Block *block) noexcept:
+    if worker.pacer is not None and not worker.single and block.size > BULK_BYTES_GUESS:
+        worker.pacer.spend(block.slot, 0, block.size - <size_t>BULK_BYTES_GUESS)
+
+
 cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_t shard,
                        uint32_t bulk) except -1:
     """Add the large reply `bulk` to an output (NULL: drop it). Return whether it has arrived."""
@@ -313,6 +326,8 @@ cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_
         worker.blocks[shard, bulk] = <uintptr_t>block
     block.slot = slot
     block.shard = shard
+    if ready:
+        pace_block(worker, block)
     if output != NULL:
         output_append_block(output, block)
     elif ready:
@@ -330,6 +345,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
     while link.receive(&message):
         worker.shards[shard].bulk_received += 1
         worker.shards[shard].bytes_read += unread_bytes(message.size)
+        note_traffic(worker, message.size)
         key = shard, worker.shards[shard].bulk_received
         waiting = worker.blocks.pop(key, None)
         block = block_new() if waiting is None else <Block *><uintptr_t>waiting
@@ -340,7 +356,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
             block.release = release_zmq_block
         else:
             block.data = duplicate(message.data, message.size)
-            block.release = _release_buffer
+            block.release = release_buffer
             message_release(&message)
         block.ready = True
         if waiting is None:
@@ -352,6 +368,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
         else:
             session = <Session>worker.slots[block.slot]
             session.mark_dirty()
+            pace_block(worker, block)
             if unlikely(worker.client_limit):
                 weigh_reply(session, block.size)
     return 0

@@ -1,5 +1,6 @@
 """Execute runs and send their replies; the contract is in answers.pxd."""
 
+from actors.ipc.pressure import PRESSURE
 from protocol.commands import F, Place
 from protocol.errors import OVERSIZE_REPLY
 
@@ -9,6 +10,8 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link, release_function, release_memory
+from actors.ipc.pieces cimport Joiner, release_pages
+from actors.ipc.pressure_level cimport holds_back, level_in
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
@@ -17,8 +20,9 @@ from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_BULK,
     RUN_ATOMIC, RUN_INTERNAL, RUN_MULTI, RUN_REPLY_OFF, RUN_TRANSACTION, UNREAD_BYTES_MAX,
     ClaimHeader, CommandHeader, ForwardHeader, PartHeader, ReplyHeader, RunHeader,
-    TransactionHeader,
+    TransactionHeader, may_defer,
 )
+from protocol.held_clients cimport PART_HELD
 from protocol.native cimport out_of_memory, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
@@ -57,6 +61,7 @@ cdef struct Pieces:                         # of one reply; ZeroMQ's I/O thread 
 cdef enum:
     PART_BYTES_MAX = 1 << 30
     OUT_KEEP_BYTES = 1 << 20
+    EXECUTED_BYTES_MAX = 1 << 20            # of a large block: then their pages are freed
     PIECES_MIN = 8                          # with fewer, only a long read's reply is split
     NOTABLE_NS = 100_000                    # a command of an EXEC gets its own time from here on
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
@@ -78,9 +83,11 @@ cdef class Peer:
         self.link = link
         self.outlet = Outlet(link, number)
         self.bulk_link = bulk_link
+        self.joiner = Joiner()
         self.bulk_sent = self.bulk_received = COUNTER_START
         self.returned = {}
         self.runs = {}
+        self.held = set()
         self.arrived = {}
 
     def __dealloc__(self):
@@ -210,6 +217,18 @@ cdef int send_served(Answers answers) except -1:
         peer.served_parts = 0
         clear(&peer.served)
     return 0
+
+
+cdef inline bint must_hold(Answers answers) noexcept:
+    """Whether to hold the client whose reply has filled the message."""
+    return (holds_back(answers.level) and may_defer(&answers.run)
+            and answers.runner.timeline is not None)
+
+
+cdef void hold_client(Answers answers) noexcept:
+    """Hold the client of the part that was just closed."""
+    (<PartHeader *>(answers.out.data + answers.part_at)).flags |= PART_HELD
+    peer_of(answers, answers.out_link).held.add(answers.run.client)
 
 
 # Execution times
@@ -545,6 +564,8 @@ cdef class Answers(Answerer):
         runner.tracking = self.tracking
         runner.context.tracking = self.tracking
         self.channels = runner.context.channels
+        self.pressure = PRESSURE.state
+        self.level = level_in(self.pressure)
         self.peers = []
         self.outgoing = Outgoing()
         self.outgoing.store = self.store
@@ -629,6 +650,8 @@ cdef class Answers(Answerer):
         # What is after a bulk reply ends it: both halves go in one message, or a death between
         # would leave the client with half a reply.
         if unlikely(observed(self.out.used > self.cut_at, OUT_BYTES_MAX) and status == PART_DONE):
+            if must_hold(self):
+                hold_client(self)
             self.send()
 
     cdef int finish_part(self, bytes replies, uint32_t commands) except -1:
@@ -648,13 +671,18 @@ cdef class Answers(Answerer):
             self.part_open = False
 
     cdef bint cut_part(self) except -1:
-        """Send the run's replies so far. True: its worker is stalled, and no part is open."""
+        """Send the run's replies so far. True: the run has to wait, and no part is open."""
         if self.run.flags & RUN_REPLY_OFF:
             self.out.used = self.part_at + sizeof(PartHeader)
             return False
-        self.park_part()
+        cdef bint holds = must_hold(self)
+        if holds:
+            self.close_part(PART_PARKED, 0)
+            hold_client(self)
+        else:
+            self.park_part()
         self.send()
-        if peer_of(self, self.out_link).stalled:
+        if holds or peer_of(self, self.out_link).stalled:
             return True
         self.open_part(&self.run)
         return False
@@ -780,7 +808,7 @@ cdef class Answers(Answerer):
         buffer_append(&peer.served, reply.data, part.bytes)
         return 0
 
-    cdef int execute_all(self, const RunHeader *run, const char *raw) except -1:
+    cdef int execute_all(self, const RunHeader *run, const char *raw, bint frees=False) except -1:
         """Execute a run atomically, at one time and as one AOF record. O(commands)
 
         An EXEC is answered by one array. A one-phase write has a reply for each command.
@@ -805,6 +833,7 @@ cdef class Answers(Answerer):
         cdef uint64_t begun = self.runner.begun
         cdef uint32_t tentative = 0
         cdef size_t read_bytes = 0
+        cdef const char *kept = raw
         cdef int ran
         if label == NULL:
             reply_header(&self.out, c"*", run.commands)
@@ -824,6 +853,9 @@ cdef class Answers(Answerer):
                 execute_limited(self, &headers[i], &key, raw, &read_bytes)
                 self.split_part()
                 raw += headers[i].length
+                if unlikely(frees) and raw - kept > EXECUTED_BYTES_MAX:
+                    release_pages(kept, raw)
+                    kept = raw
         finally:
             effects_end(self.store)
             self.counted = 1
