@@ -79,6 +79,10 @@ cdef class CommandQueue:
         """Each command's arguments. O(bytes)"""
         return iter([arguments for _, arguments in self.commands()])
 
+    @property
+    def command_bytes(self):
+        return self.raw.used
+
     def ids(self):
         """The distinct command IDs. O(commands)"""
         cdef uint32_t at

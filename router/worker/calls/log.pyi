@@ -12,6 +12,7 @@ LOG_BYTES_MAX: int
 def declared_keys(
     table: NativeTable, queued: list[tuple[int, list[bytes]]]
 ) -> tuple[dict[bytes, bool], set[int]]: ...
+def arguments_of(call: Call) -> list[bytes]: ...
 
 @final
 class CallLog:

@@ -47,6 +47,10 @@ def declared_keys(NativeTable table not None, list queued not None):
     return keys, keyless
 
 
+def arguments_of(Call call not None):
+    return split_command(call.raw)
+
+
 cdef int note_keys(CallLog self, Call call) except -1:
     for key in call.keys or ():
         if key not in self.found:

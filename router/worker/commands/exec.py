@@ -14,9 +14,10 @@ from collections.abc import Callable, Mapping
 from protocol.commands import Command, F, Place, is_reversible
 from protocol.errors import LOADING, OUT_OF_MEMORY, OVERSIZE_REPLY, CommandError
 from protocol.instants import time_reply
+from protocol.knobs import knob
 from protocol.strategies import Local
 from router.worker.calls.fiber import run_in_fiber, running_ns, wait
-from router.worker.calls.log import CallLog, declared_keys
+from router.worker.calls.log import CallLog, arguments_of, declared_keys
 from router.worker.calls.transport import Call
 from router.worker.commands.multi_shard import run_nested
 from router.worker.dispatch.multi import ALSO
@@ -33,6 +34,9 @@ from sessions.host.barriers import Rejected
 
 RunScript = Callable[[Shards, CallLog, Command, list[bytes]], bytes]
 
+LARGE_BLOCK_BYTES = knob("large-block-bytes", 1 << 20, lowest=16)
+"""A larger block keeps only the encoded form of the commands that it has queued."""
+
 
 async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript) -> bytes:
     """Run a session's MULTI queue, and return EXEC's raw reply.
@@ -41,13 +45,14 @@ async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript)
     Raises CommandError, ShardLost.
     """
     session = shards.session
+    is_large = session.waiting is not None and session.waiting.command_bytes > LARGE_BLOCK_BYTES
     queued, watched = session.take_queue()
     try:
         # A watch is lost if its key has changed shards, or its shard has restarted.
         homes = [(key, at) for (db, key), at in watched.items() if db != ALSO and db > COPY]
         if any(shards.of(key) != shard for key, shard in homes):
             return null(session.resp)
-        return await Block(shards, queued, watched, run_script).execute()
+        return await Block(shards, queued, watched, run_script, is_large=is_large).execute()
     except ShardAbsent as error:
         raise CommandError(ABORTED + error.message) from error
     finally:
@@ -63,9 +68,13 @@ class Block:
         queued: list[tuple[int, list[bytes]]],
         watched: Mapping[tuple[int, bytes], int],
         run_script: RunScript,
+        *,
+        is_large: bool,
     ) -> None:
         self._shards = shards
         self._queued = queued
+        self._is_large = is_large
+        self._emptied: list[tuple[list[bytes], Call]] = []  # arguments in `queued`, and their calls
         self._watching = set(watched.values())
         self._run_script = run_script
         self._position = 0  # in `queued`, of the running command
@@ -104,6 +113,9 @@ class Block:
 
     async def _attempt(self) -> bytes:
         shards, session, transaction = self._shards, self._shards.session, self._shards.transaction
+        while self._emptied:
+            args, call = self._emptied.pop()
+            args += arguments_of(call)
         transaction.begin_block()
         transaction.locks_late = self._has_scripts and self.needs.mode != EXCLUSIVE
         check = [b"SHARDIS.UNCHANGED", b"%d" % session.id]
@@ -152,7 +164,10 @@ class Block:
             if (denial := session.denial_in_exec(id, args)) is not None:
                 results.append(b"-%b\r\n" % denial)
             elif id in pipelined:
-                results.append(log.queue(id, args))
+                results.append(call := log.queue(id, args))
+                if self._is_large:
+                    self._emptied.append((args, call))
+                    args.clear()
             else:
                 results.append(self._run_now(log, session.table.by_id[id], args))
         log.flush()
