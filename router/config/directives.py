@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Final
 
+from protocol.settings.eviction import NO_EVICTION, OWN_POLICIES, REDIS_POLICIES
 from protocol.settings.words import text_of
 from protocol.version import REDIS_VERSION
+from router.config.cache_databases import CacheDatabases
 from router.config.endpoints import Endpoints
 from router.config.key_groups import GroupRules
 from router.config.kinds import (
@@ -86,6 +88,8 @@ class Directive:
 
 IMMUTABLE: Final = Mark.IMMUTABLE
 HIDDEN: Final = Mark.HIDDEN
+OWN_SECRET: Final = Mark.SENSITIVE | Mark.HIDDEN
+"""For a secret that Redis lacks. Tools that publish CONFIG GET * redact only Redis's names."""
 YES_NO_LOCAL: Final = Choice(("no", "yes", "local"))
 PORT: Final = Integer(0, 65535)
 COUNT: Final = Integer(0, LONG_MAX)  # a size_t in redis-server, with the bounds of a long
@@ -125,7 +129,7 @@ OWN: Final = (
     Directive("sentinel-addresses", Endpoints(), ""),
     Directive("sentinel-servers", Endpoints(), ""),
     Directive("sentinel-auth-user", Text(unset=True), "", Mark.SENSITIVE),
-    Directive("sentinel-auth-pass", Text(unset=True, binary=True), "", Mark.SENSITIVE),
+    Directive("sentinel-auth-pass", Text(unset=True, binary=True), "", OWN_SECRET),
     Directive("shared-config-quorum", Choice(("auto", "yes", "no")), "auto"),
     Directive("handover-on-sigterm", Bool(), "no", IMMUTABLE),
     Directive("handover-timeout", Integer(1, 3600), "30"),
@@ -135,14 +139,16 @@ OWN: Final = (
     Directive("auto-rebalance-delay", Integer(0, 86400), "60"),
     Directive("auto-unite", Bool(), "yes"),
     Directive("transit-memory-budget", Integer(0, LONG_MAX, memory=True), "0"),
-    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0", IMMUTABLE),
+    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0"),
     Directive("memory-protection", Bool(), "yes"),
+    Directive("maxmemory-auto", Bool(), "no"),
+    Directive("cache-databases", CacheDatabases(), ""),
     Directive("key-group", GroupRules(), "", IMMUTABLE),
     Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),
     Directive("dashboard-bind", Addresses(), "127.0.0.1 -::1"),
     Directive("dashboard-user", Text(unset=True), ""),
-    Directive("dashboard-password", Text(unset=True, binary=True), "", Mark.SENSITIVE),
+    Directive("dashboard-password", Text(unset=True, binary=True), "", OWN_SECRET),
 )
 NEWER: Final = (
     # Directives of Redis 7.4, Redis 8 and Valkey. newer.py lists others, which are not implemented.
@@ -388,22 +394,7 @@ DIRECTIVES: Final[tuple[Directive, ...]] = (
     ),
     # Memory
     Directive("maxmemory", Integer(0, ULONG_MAX, memory=True, unsigned=True), "0"),
-    Directive(
-        "maxmemory-policy",
-        Choice(
-            (
-                "volatile-lru",
-                "volatile-lfu",
-                "volatile-random",
-                "volatile-ttl",
-                "allkeys-lru",
-                "allkeys-lfu",
-                "allkeys-random",
-                "noeviction",
-            )
-        ),
-        "noeviction",
-    ),
+    Directive("maxmemory-policy", Choice(REDIS_POLICIES, own=OWN_POLICIES), NO_EVICTION),
     Directive("maxmemory-samples", Integer(1), "5"),
     Directive("maxmemory-eviction-tenacity", Integer(0, 100), "10"),
     Directive("lfu-log-factor", Integer(), "10"),
@@ -468,6 +459,7 @@ BY_NAME: Final[dict[str, Directive]] = {
     for name in (directive.name, directive.alias)
     if name
 }
+OWN_SECRETS: Final = tuple(one.name for one in DIRECTIVES if OWN_SECRET in one.marks)
 
 FORGOTTEN: Final = frozenset(
     {"list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"}

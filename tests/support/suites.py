@@ -39,8 +39,8 @@ OPERATIONS = [
     ),
     *files(
         "integration/replication",
-        """health hung_disk incomplete_aof memory other_settings roles serving slow_links
-        stopped_link""",
+        """full_primary health hung_disk incomplete_aof memory other_settings roles serving
+        slow_links stopped_link""",
     ),
     *files("bus", "failover process rebalance_databases replicated_migrations"),
     *files("node", "data_path"),
@@ -114,7 +114,7 @@ LONG = [
         shardis_command shared_state slowlog_blame startup_traps timeseries tls
         tools_follow_the_server transactions undated_writes virtual_cores""",
     ),
-    *files("integration", "incidents"),
+    *files("integration", "incidents secrets"),
     "integration/test_clients.py::test_redis_benchmark_*",
     "integration/test_json.py::test_writes_reach_*",
     "integration/test_scripts.py::test_a_script_that_*",
