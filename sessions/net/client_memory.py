@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from actors.ipc.pressure import PRESSURE, Drop, Holder, Level
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Drop, Holder, Level
 from sessions.net.holders import list_holders, return_free_pages, review_held
 
 if TYPE_CHECKING:
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 HOLDER_BYTES_MIN: Final = 32 << 10
 """A client with smaller buffers is neither counted nor disconnected."""
 CHECK_SHARE_MAX: Final = 0.1
-"""The share of the time that checks may take while buffers grow."""
+"""The share of the time that checks may take while buffers grow, short of the last level."""
+UNMEASURED_GROWTH_BYTES_MAX: Final = 2 * STEP_BYTES
+"""Under pressure, buffers may grow by this much before the free memory is read again."""
 TRIM_SECONDS: Final = 10.0
 URGENT_TRIM_SECONDS: Final = 0.05
 """How long a worker keeps the free pages after heavy traffic, normally and under pressure."""
@@ -37,6 +39,7 @@ class ClientMemory:
         self._loop = loop
         self._flush = flush
         self._progress: dict[Session, tuple[int | None, float]] = {}  # and since when
+        self._least_held = 0  # since this process last asked for a reading
         self._check_due_at = 0.0
         self._is_scheduled = False
         self._trimmed_at = time.monotonic()
@@ -55,15 +58,15 @@ class ClientMemory:
     def _note_growth(self) -> None:
         self._has_grown = True
         self.on_reading()
-        if PRESSURE.poll() and not self._is_scheduled and time.monotonic() >= self._check_due_at:
+        level = PRESSURE.poll()
+        is_due = level == Level.DROP or (level and time.monotonic() >= self._check_due_at)
+        if is_due and not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._check_soon)  # not now: a client is being served
 
     def _check_soon(self) -> None:
         self._is_scheduled = False
-        started = time.monotonic()
-        self.check(started)
-        self._check_due_at = started + (time.monotonic() - started) / CHECK_SHARE_MAX
+        self.check(time.monotonic())
         self._flush()
 
     def check(self, now: float) -> None:
@@ -76,7 +79,12 @@ class ClientMemory:
             sizes[session] = size
         patience = PRESSURE.stall_seconds
         stalled = {one: sizes[one] for one in sizes if now - self._progress[one][1] >= patience}
-        level = PRESSURE.report(Holder.CLIENTS, sum(sizes.values()), sum(stalled.values()))
+        self._check_due_at = now + (time.monotonic() - now) / CHECK_SHARE_MAX
+        held = sum(sizes.values())
+        level = PRESSURE.report(Holder.CLIENTS, held, sum(stalled.values()))
+        self._least_held = min(self._least_held, held)
+        if level >= Level.GIVE_BACK and held - self._least_held > UNMEASURED_GROWTH_BYTES_MAX:
+            level, self._least_held = PRESSURE.read(), held
         if self.trims and (self._has_grown or before.keys() - sizes.keys()):
             self._has_grown = True
             wait = URGENT_TRIM_SECONDS if level >= Level.GIVE_BACK else TRIM_SECONDS

@@ -131,7 +131,9 @@ cdef void append_entries(Buffer *out, uint32_t client, Buffer *entries) noexcept
 cdef int send_to(Answers answers, Peer peer, const void *data, size_t n, bint is_push) except -1:
     if peer.link is not None:
         peer.unread += answers.outgoing.send(peer.outlet, <const char *>data, n, is_push)
-        peer.stalled |= peer.unread > answers.unread_bytes_max
+        # A worker acknowledges each quarter of the limit, so it ends a stall at that point too.
+        peer.stalled |= peer.unread > (
+            answers.unread_bytes_max >> (2 if holds_back(answers.level) else 0))
     return 0
 
 

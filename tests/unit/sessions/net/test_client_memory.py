@@ -18,7 +18,7 @@ class Process:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.board = Mock(stall_seconds=3, free_bytes=0, limit_bytes=0, level=Level.HOLD_BACK)
-        self.board.report.return_value = Level.HOLD_BACK
+        self.board.report.return_value = self.board.read.return_value = Level.HOLD_BACK
         self.board.claim_drop.return_value = None
         self.sessions = [Mock(id=number) for number in range(4)]
         self.holders = Mock()
