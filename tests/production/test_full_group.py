@@ -160,7 +160,9 @@ def test_it_stays_within_its_limit_while_a_replica_freezes(group, packages, tmp_
         for server, peak in peaks.items():
             role = {primary: "primary", frozen: "frozen replica"}.get(server, "healthy replica")
             print(f"{role}: peak {peak.peak_bytes() >> 20} MB, drops {drops(server)}")
-            assert role != "healthy replica" or server.log(10**6).count("Full resync from") == 1
+            lines = server.log(10**6).splitlines()
+            print(*(line for line in lines if " # " in line or "Memory is" in line), sep="\n")
+            assert role != "healthy replica" or sum("Full resync from" in x for x in lines) == 1
         assert not application.errors
         assert stats["evicted_clients"] == "0"
         assert min(application.heard.values()) > application.published - 10
