@@ -36,7 +36,7 @@ KEYS: Final = 200_000
 READS: Final = 150_000
 READS_PER_SECOND: Final = 15_000
 """Reads are paced, because LRU clocks have a resolution of one second."""
-POLICIES: Final = ("allkeys-lru", "allkeys-lfu")
+POLICIES: Final = ("allkeys-lru", "allkeys-lfu", "allkeys-density")
 LIMIT_BYTES: Final = 100 << 20
 """The memory limit when measuring writes at maxmemory, and in the `resident` scenario."""
 WRITES: Final = 2_000_000
@@ -211,7 +211,8 @@ def hit_rates(server: Server, options: Options) -> dict[str, float]:
     for policy in POLICIES:
         for name, choice in CHOICES.items():
             client.call([("CONFIG", "SET", "maxmemory", 0), ("FLUSHALL",)])
-            client.call([("CONFIG", "SET", "maxmemory-policy", policy)])
+            if client.call([("CONFIG", "SET", "maxmemory-policy", policy)]) != [b"+OK\r\n"]:
+                continue  # it is not one of this server's
             client.send_all(("SET", f"key:{number}", "x" * 100) for number in range(HELD))
             client.call([("CONFIG", "SET", "maxmemory", server.used_memory())])
             row[f"{policy}, {name}"] = 100 * hits(client, choice(random.Random(options.seed)))
@@ -277,8 +278,11 @@ eviction = one_after_the_other(hit_rates)
 def render(result: dict[str, Any]) -> str:
     """Format the result as a table with one row per server."""
     measured = result["measured"]
-    fields = list(next(iter(measured.values()), {}))
+    fields = list(dict.fromkeys(field for row in measured.values() for field in row))
     return table(
         ["", *fields],
-        [[name, *(f"{row[field]:,.2f}" for field in fields)] for name, row in measured.items()],
+        [
+            [name, *(f"{row[field]:,.2f}" if field in row else "-" for field in fields)]
+            for name, row in measured.items()
+        ],
     )
