@@ -491,6 +491,10 @@ class TakeSample(Op[Literal["sample"]]):  # -> a sample of recent requests, and 
     tick: float
 
 
+class SampleBytes(Op[Literal["sample-bytes"]]):  # -> about `keys` keys, drawn by their size
+    keys: int
+
+
 class ExportScripts(Op[Literal["cached-scripts"]]):
     bytes: int
 
@@ -536,7 +540,7 @@ _Scripts = ExportScripts | CacheScripts | LoadScripts
 _Data = (
     Snapshots | Aof | Migration | Regrouping | SyncStep | Switch | DropSlots | Deliver | _Scripts
 )
-_Shard = _Data | Complete | EndTransactions | Survey | TakeSample | ShardTask
+_Shard = _Data | Complete | EndTransactions | Survey | TakeSample | SampleBytes | ShardTask
 _Common = (
     _Settings | Slowlog | Monitor | Stats | Query | Clients | Links | ViewChanged | Drain | Exit
 )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -44,6 +45,7 @@ class Advisor:
         self._loads: deque[Load] = deque(maxlen=RECENT_TICKS)  # since the last resize
         self._basis = Load()  # the load that the last advice to resize was based on
         self._requests: list[Request] = []  # sampled during those ticks, with one shard
+        self._weighed: Sequence[tuple[bytes, int]] = ()  # the latest that any sample had
         self._rest_ticks = 0
 
     def wants_sample(self, load: Load, now: float) -> bool:
@@ -73,9 +75,10 @@ class Advisor:
             return policy.advise_quiet(self.machine)
         self._loads.append(load)
         self._requests += sample.requests
+        self._weighed = sample.weighed or self._weighed
         if len(self._loads) < SPLIT_TICKS or len(self._requests) < REQUESTS_MIN:
             return None
-        sample = replace(sample, requests=thinned(self._requests))
+        sample = replace(sample, requests=thinned(self._requests), weighed=self._weighed)
         load = self._basis = average(self._loads)
         self._forget()
         advice = policy.advise_split(self.machine, load, sample, groups, may_learn=may_learn)

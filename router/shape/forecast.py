@@ -24,6 +24,8 @@ COMMAND_US: Final = 0.1
 """The extra time for each command of any request that spans shards."""
 PART_US: Final = 0.5
 """The extra time for each shard that a request uses beyond the first."""
+UNROUTABLE_COST: Final = 5.0
+"""The extra CPU time of a script that no worker can route, as a multiple of its own time."""
 EVERYWHERE: Final = 1 << 20
 """The slot count used for a request that needs every shard."""
 
@@ -42,7 +44,7 @@ class Forecast:
         """The time that a single shard would need for all the sampled requests."""
         self._spanning: Counter[tuple[Kind, int]] = Counter()  # requests, by kind and slot count
         self._spanning_us: defaultdict[int, float] = defaultdict(float)  # by slot count
-        self._dependent_us = 0.0
+        self._dependent_us = self._unroutable_us = 0.0
         slot_us: defaultdict[bytes, float] = defaultdict(float)
         for request in sample.requests:
             parts = {groups.hashed_part(key) for key in request.keys}
@@ -61,6 +63,7 @@ class Forecast:
         self.requests += request.weight
         self.work_us += work_us
         if slots < 2:
+            self._unroutable_us += work_us * request.is_unroutable
             return work_us
         exec_us = EXEC_US if request.kind is Kind.EXEC else 0.0
         extra_us = (exec_us + COMMAND_US * request.commands) * request.weight
@@ -88,6 +91,7 @@ class Forecast:
         for (_, slots), count in self._spanning.items():
             shards_used = shards * (1 - (1 - 1 / shards) ** slots)
             extra_us += count * PART_US * (shards_used - 1)
+        extra_us += self._unroutable_us * UNROUTABLE_COST * (shards > 1)
         return extra_us / self.work_us if self.work_us else 0.0
 
     def speedup(self, shards: int) -> float:
@@ -104,6 +108,11 @@ class Forecast:
     def dependent_share_of_work(self) -> float:
         """The fraction of the sampled work that is in dependent requests on several slots."""
         return self._dependent_us / self.work_us if self.work_us else 0.0
+
+    @property
+    def unroutable_share_of_work(self) -> float:
+        """The fraction of the sampled work that is in scripts whose shard no worker can predict."""
+        return self._unroutable_us / self.work_us if self.work_us else 0.0
 
     @property
     def hottest_share(self) -> float:

@@ -1,8 +1,8 @@
 """Infers rules that put keys in the same slot if requests use them together.
 
-A script or transaction is cheaper if all its keys are on one shard. A key group rule arranges that
-without renaming any key: it gives the keys with a certain prefix an implied hash tag. This module
-looks at sampled requests, and proposes two kinds of rule:
+A request that depends on another shard, such as a script, is far cheaper if all its keys are on
+one. A key group rule arranges that without renaming any key: it gives the keys with a certain
+prefix an implied hash tag. This module looks at sampled requests, and proposes two kinds of rule:
 
 - If keys have a common prefix, as `user:7:cart` and `user:7:name` do, one rule hashes only that
   prefix, `user:7`.
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice
 from typing import Final
 
@@ -51,9 +51,9 @@ DATA_SHARE_MAX: Final = 1 / 2
 """No rule may put more than this share of the keys, or of the bytes, into one slot."""
 SMALL_BYTES: Final = 64 << 20
 """A slot of up to this size may hold any share of the bytes."""
-LOAD_SHARES_MAX: Final = {Kind.EXEC: 1 / 4, Kind.DEPENDENT: 2 / 3}
+LOAD_SHARE_MAX: Final = 2 / 3
 LOAD_PER_GAIN_MAX: Final = 10
-"""Nor may a rule for that kind of request put more than that share of the work into one slot.
+"""Nor may a rule put more than that share of the work into one slot.
 
 This counts only work that could have been spread, and only if it is over LOAD_PER_GAIN_MAX times
 the work that the rule helps.
@@ -75,13 +75,14 @@ Candidate = tuple[Rule, ...]
 def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
     """Return the hashing rules `groups`, plus new ones that keep a request's keys together.
 
-    The new rules put keys in one slot if requests in `sample` use them together. Requests that can
-    be split by key, such as MGET, are ignored.
+    The new rules put keys in one slot if requests in `sample` use them together. Requests that are
+    cheap across shards, such as MGET or a block of independent commands, teach nothing. But no new
+    rule parts the keys of any request.
     """
     counts = Counter(
         frozenset(request.keys)
         for request in sample.requests
-        if request.kind is not Kind.SPLIT and len(request.keys) > 1 and not request.everywhere
+        if request.kind is Kind.DEPENDENT and len(request.keys) > 1 and not request.everywhere
     )
     stride = max(len(counts) // REQUESTS_MAX, sum(map(len, counts)) // KEYS_MAX) + 1
     spread = list(counts.items())[::stride]
@@ -130,13 +131,11 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
             if len(trial.learned) > LEARNED_MAX or size > LEARNED_BYTES_MAX:
                 continue
             prefixes = tuple(rule.prefix for rule in candidate)
-            gain = sum(
-                count * ((keys in apart) - _spans(trial, keys))
-                for keys, count in requests.items()
-                if any(key.startswith(prefixes) for key in keys)
-            )
+            gain = sum(count for keys, count in apart.items() if not _spans(trial, keys))
             if gain > best_gain and not (
-                _gathers_data(trial, prefixes, sample) or _gathers_load(trial, prefixes, sample)
+                _parts_keys(groups, trial, prefixes, sample)
+                or _gathers_data(trial, prefixes, sample)
+                or _gathers_load(trial, prefixes, sample)
             ):
                 best, best_gain = trial, gain
         if best is not None:
@@ -144,8 +143,19 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
     return None
 
 
-def _spans(groups: KeyGroups, keys: Keys) -> bool:
+def _spans(groups: KeyGroups, keys: Iterable[bytes]) -> bool:
     return len({groups.hashed_part(key) for key in keys}) > 1
+
+
+def _parts_keys(
+    before: KeyGroups, after: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
+) -> bool:
+    """Return whether the new rules for `prefixes` spread a request that needed only one slot."""
+    return any(
+        not _spans(before, keys) and _spans(after, keys)
+        for keys in (request.keys for request in sample.requests if len(request.keys) > 1)
+        if any(key.startswith(prefixes) for key in keys)
+    )
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
@@ -153,36 +163,43 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
 
     Only the slots of keys that start with one of `prefixes` are checked.
     """
-    fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
-    counts: Counter[bytes] = Counter()
-    sizes: Counter[bytes] = Counter()
-    for key, size in sample.stored:
-        if (part := groups.hashed_part(key)) in fed:
-            counts[part] += 1
-            sizes[part] += size
-    key_share = max(counts.values(), default=0) / max(len(sample.stored), 1)
-    byte_share = max(sizes.values(), default=0) / max(sum(n for _, n in sample.stored), 1)
-    is_large = byte_share * sample.data_bytes > SMALL_BYTES
-    return key_share > DATA_SHARE_MAX or (is_large and byte_share > DATA_SHARE_MAX)
+
+    def largest_share(sizes: Sequence[tuple[bytes, int]]) -> float:
+        fed = {groups.hashed_part(key) for key, _ in sizes if key.startswith(prefixes)}
+        slots: Counter[bytes] = Counter()
+        for key, size in sizes:
+            if (part := groups.hashed_part(key)) in fed:
+                slots[part] += size
+        return max(slots.values(), default=0) / max(sum(size for _, size in sizes), 1)
+
+    byte_share = largest_share(sample.weighed or sample.stored)
+    return largest_share([(key, 1) for key, _ in sample.stored]) > DATA_SHARE_MAX or (
+        byte_share > DATA_SHARE_MAX and byte_share * sample.data_bytes > SMALL_BYTES
+    )
 
 
 def _gathers_load(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
     """Return whether the rules for `prefixes` would serialize much work to help a few requests."""
     slots: defaultdict[bytes, defaultdict[bytes, float]] = defaultdict(lambda: defaultdict(float))
-    kind, total_us, helped_us = Kind.EXEC, 0.0, 0.0
+    total_us = helped_us = 0.0
     for request in sample.requests:
         work_us = request.microseconds * request.weight
         total_us += work_us
         keys = [key for key in request.keys if key.startswith(prefixes)]
-        if request.kind is Kind.SPLIT or len(request.keys) == 1:
+        if request.kind is not Kind.DEPENDENT or len(request.keys) == 1:
             for key in keys:
                 slots[groups.hashed_part(key)][key] += work_us / len(request.keys)
         elif keys:
             helped_us += work_us
-            kind = kind if request.kind is Kind.EXEC else request.kind
     # A slot's busiest key is serial anyway.
     gathered_us = max((sum(us.values()) - max(us.values()) for us in slots.values()), default=0)
-    return gathered_us > max(LOAD_SHARES_MAX[kind] * total_us, LOAD_PER_GAIN_MAX * helped_us)
+    return gathered_us > max(LOAD_SHARE_MAX * total_us, LOAD_PER_GAIN_MAX * helped_us)
+
+
+def needs_weighing(sample: Sample, groups: KeyGroups) -> bool:
+    """Return whether the sample's `weighed` keys, which are costly to draw, could matter."""
+    may_teach = any(one.kind is Kind.DEPENDENT and len(one.keys) > 1 for one in sample.requests)
+    return sample.data_bytes > SMALL_BYTES and (may_teach or bool(groups.learned))
 
 
 def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:

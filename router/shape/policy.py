@@ -32,6 +32,8 @@ LIGHT_PERCENT: Final = knob("shape-light-percent", 15, lowest=1)
 DEPENDENT_SHARE_MAX: Final = 0.001
 DEPENDENT_WORK_MAX: Final = 0.02
 """A split is vetoed if more of the requests, or of the work, would depend on other shards."""
+UNROUTABLE_WORK_MAX: Final = 0.1
+"""With more of the work in scripts that no worker can route, a split gets a warning."""
 OVERHEAD_MAX: Final = 1.5
 """The limit on the predicted cost of other cross-shard requests, as a multiple of the work."""
 SPEEDUP_MIN: Final = 1.3
@@ -96,23 +98,32 @@ def advise_split(
     """
     if (limit := usable_shards(machine, load)) == 1:
         return advise_quiet(machine)
+    forecast = forecast_split(sample, groups, limit, may_learn=may_learn)
+    if (shards := _best_count(forecast, limit)) == 1:
+        return _veto(forecast, limit)
+    reason = f"{load.commands:,.0f} commands per second saturated one shard"
+    return Advice(shards, reason, MERGE_OUTLOOK, forecast.groups)
+
+
+def forecast_split(sample: Sample, groups: KeyGroups, shards: int, *, may_learn: bool) -> Forecast:
+    """Return the forecast with the best rules for a split into `shards`, automatic or not."""
     groups = prune_groups(sample, groups) if may_learn else groups
     forecasts = [Forecast(sample, groups)]
     if may_learn and (learned := learn_groups(sample, groups)) != groups:
+        # Try the learned rules first, so that even a rare script stays on one shard.
         forecasts.insert(0, Forecast(sample, learned))
-    # Try the forecast with learned rules first, so that even a rare script stays on one shard.
-    for forecast in forecasts:
-        if (shards := _best_count(forecast, limit)) > 1:
-            reason = f"{load.commands:,.0f} commands per second saturated one shard"
-            return Advice(shards, reason, MERGE_OUTLOOK, forecast.groups)
-    return _veto(forecasts[0], limit)
+    return next((one for one in forecasts if _best_count(one, shards) > 1), forecasts[0])
 
 
 def split_warning(sample: Sample, groups: KeyGroups, shards: int) -> str:
     """Return why `shards` shards could serve the sampled traffic more slowly than one, or ""."""
     forecast = Forecast(sample, groups)
     is_slower = _is_dependent(forecast, shards) or forecast.overhead(shards) > OVERHEAD_MAX
-    return _veto(forecast, shards).reason if is_slower else ""
+    return _veto(forecast, shards).reason if is_slower or _is_unroutable(forecast) else ""
+
+
+def _is_unroutable(forecast: Forecast) -> bool:
+    return forecast.unroutable_share_of_work > UNROUTABLE_WORK_MAX
 
 
 def _is_dependent(forecast: Forecast, shards: int) -> bool:
@@ -148,6 +159,10 @@ def _veto(forecast: Forecast, shards: int) -> Advice:
         share = _percent(forecast.share(Kind.DEPENDENT, shards))
         outlook = "It splits if hash tags keep related keys together"
         return Advice(1, f"{share} of requests would depend on other shards", outlook)
+    if _is_unroutable(forecast):
+        share = _percent(forecast.unroutable_share_of_work)
+        reason = f"{share} of the work is in scripts that compute their keys without declaring any"
+        return Advice(1, reason, "It splits if those scripts get their keys in KEYS")
     if forecast.hottest_share * SPEEDUP_MIN < 1 and forecast.overhead(shards):
         share = _percent(forecast.share(Kind.EXEC, shards) + forecast.share(Kind.SPLIT, shards))
         reason = f"{share} of requests would span shards, which costs more than it gains"

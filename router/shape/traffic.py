@@ -34,6 +34,8 @@ class Request(NamedTuple):
     """The number of actual requests that this sampled request represents."""
     everywhere: bool = False
     """Whether the request may need any shard, as DBSIZE does."""
+    is_unroutable: bool = False
+    """Whether it is a script without KEYS, whose keys no worker can predict from its arguments."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,3 +47,5 @@ class Sample:
     """The names and sizes of random keys."""
     data_bytes: int = 0
     """The size of the whole dataset."""
+    weighed: Sequence[tuple[bytes, int]] = ()
+    """Keys that were drawn in proportion to their size, and the bytes that each stands for."""

@@ -35,7 +35,7 @@ def recommend(sample: Sample, groups: KeyGroups) -> KeyGroups:
 
 
 def _with_hot_keys(sample: Sample) -> list[Request]:
-    requests = [one for one in sample.requests if one.kind is not Kind.SPLIT and len(one.keys) > 1]
+    requests = [one for one in sample.requests if one.kind is Kind.DEPENDENT and len(one.keys) > 1]
     uses = Counter(key for request in requests for key in request.keys)
     hot = {key for key, count in uses.items() if count >= HOT_SHARE * len(requests)}
     return [request for request in requests if not hot.isdisjoint(request.keys)]

@@ -33,6 +33,7 @@ cdef class RequestSampler:
     # The request that is being recorded
     cdef dict keys                      # as an ordered set; None: there is no such request
     cdef dict ids                       # of its commands, likewise
+    cdef list arguments                 # if it is a script without KEYS; else None
     cdef uint32_t weight
     cdef uint32_t commands
     cdef uint64_t ticks

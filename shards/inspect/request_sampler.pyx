@@ -20,6 +20,17 @@ cdef enum:
     KEY_BYTES_MAX = 256         # longer names are truncated
 
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
+
+
+cdef list keyless_call(const CommandSpec *spec, const Argv *argv):
+    """The first words of a script call that declares no keys, or None for any other command."""
+    cdef uint32_t i
+    if not (spec.flags & FLAG_SCRIPT and argv.argc > 2 and argv.args[2].length == 1
+            and argv.args[2].data[0] == c"0"):
+        return None
+    return [argv.args[i].data[:min(argv.args[i].length, <size_t>KEY_BYTES_MAX)]
+            for i in range(min(argv.argc, <uint32_t>KEYS_MAX))]
 
 
 @cython.final
@@ -41,7 +52,8 @@ cdef class RequestSampler:
     def take(self):
         """Return the new requests.
 
-        Each is (command IDs, is an EXEC, commands, microseconds, weight, keys).
+        Each is (command IDs, is an EXEC, commands, microseconds, weight, keys, and the arguments
+        of a script without KEYS or None).
         """
         requests, self.requests = self.requests, []
         return requests
@@ -79,6 +91,7 @@ cdef class RequestSampler:
                         return SKIPPED
                     self.weight = self.until_simple = STRIDE
                 self.keys, self.ids = {}, {}
+                self.arguments = None if in_exec else keyless_call(spec, argv)
                 self.commands = self.ticks = 0
             self.exec_next = argv.raw + argv.raw_length if in_exec else NULL
             self.clock, self.clock_before = clock, clock[0]
@@ -98,7 +111,7 @@ cdef class RequestSampler:
     cdef int finish(self) except -1:
         self.requests.append((
             list(self.ids), self.exec_next != NULL, self.commands, self.ticks * self.us_per_tick,
-            self.weight, list(self.keys),
+            self.weight, list(self.keys), self.arguments,
         ))
         self.keys = self.ids = None
         self.exec_next = NULL

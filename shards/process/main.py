@@ -392,6 +392,8 @@ class ShardProcess:
             case "load":
                 seconds = working_seconds(self.stats.fused_loop) - self.saving.pace.cpu_seconds
                 return *self.runner.load_figures(), seconds
+            case "sample-bytes":
+                return self.sampling.weigh(message["keys"])
             case "sample":
                 return self.sampling.answer(message)
             case "libraries":

@@ -11,7 +11,9 @@ from typing import Any, Final
 
 from actors.ipc.messages import TakeSample
 from shards.execution.call.runner import Runner
+from shards.inspect.byte_sample import ByteSample
 from shards.inspect.request_sampler import RequestSampler, stored_keys
+from shards.lane.pace import Pace
 
 BURSTS_PER_TICK: Final = 10
 BURSTS_MAX: Final = 2 * BURSTS_PER_TICK
@@ -49,6 +51,12 @@ class Sampling:
             "requests": self._sampler.take(),
             "stored": stored_keys(runner.keyspace, runner.context.databases, message["keys"]),
         }
+
+    async def weigh(self, count: int) -> list[tuple[bytes, int]]:
+        """Return about `count` keys, drawn in proportion to their size. O(keys)"""
+        sample = ByteSample(self._runner.keyspace, count)
+        await Pace().finish(sample.step)
+        return sample.found
 
     def _burst(self) -> None:
         if self._bursts_left:

@@ -127,3 +127,57 @@ def test_several_rules_are_added_at_once(tmp_path, shards):
         assert shardctl(server, *words).returncode == 2
         done = shardctl(server, *words, "{x}")
         assert {"key-group a: 2", "key-group b: {x}"} <= set(done.stdout.splitlines())
+
+
+def split_beside(server, requests):
+    """Run `shards add 3` while `requests(random)` are sent. Return it, and the learned rules."""
+    is_over, random, before = threading.Event(), Random(0), rules_of(server)
+
+    def run():
+        with server.client(PATIENCE_SECONDS) as client:
+            while not is_over.wait(0.005):
+                assert not [one for one in client.pipeline(requests(random)) if one[:1] == b"-"]
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(run)
+        try:
+            done = shardctl(server, "shards", "add", 3)
+        finally:
+            is_over.set()
+        running.result()
+    assert done.returncode == 0, done
+    return done, rules_of(server) != before
+
+
+def test_blocks_of_independent_commands_teach_nothing(own_server):
+    def requests(random):
+        reads = [("HGETALL", f"product:{random.randrange(1000)}") for _ in range(29)]
+        return [*reads[10:], ("MULTI",), *reads[:10], ("EXEC",)]
+
+    done, has_learned = split_beside(own_server(shards=1, workers=1), requests)
+    assert (has_learned, done.stderr) == (False, "")
+
+
+def test_a_few_large_values_among_many_small_keys_do_not_share_a_slot(own_server):
+    server = own_server(shards=1, workers=1, extra=("--enable-debug-command", "yes"))
+    with server.client(PATIENCE_SECONDS) as client:
+        assert client.call("DEBUG", "POPULATE", 100_000) == b"+OK\r\n"
+        client.pipeline(("SET", f"report:{number}", bytes(3 << 20)) for number in range(30))
+    script = "return redis.call('STRLEN', KEYS[1]) + redis.call('STRLEN', KEYS[2])"
+
+    def requests(random):
+        return [("EVAL", script, 2, *(f"report:{n}" for n in random.sample(range(30), 2)))]
+
+    done, has_learned = split_beside(server, requests)
+    assert not has_learned
+    assert "would depend on other shards" in done.stderr
+
+
+@pytest.mark.parametrize(("name", "warns"), [("redis.sha1hex(ARGV[1])", True), ("ARGV[1]", False)])
+def test_a_script_whose_key_no_worker_can_predict_gets_a_warning(own_server, name, warns):
+    script = f"return redis.call('INCRBY', 'limit:' .. {name}, ARGV[2])"
+    done, _ = split_beside(
+        own_server(shards=1, workers=1),
+        lambda random: [("EVAL", script, 0, f"user{random.randrange(1000)}", 1)],
+    )
+    assert ("compute their keys without declaring any" in done.stderr) == warns

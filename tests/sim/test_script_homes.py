@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from router.worker.scripts.homes import FIRST_SAMPLES, SAMPLE_EVERY, SCRIPTS_MAX, Homes, template_of
+from router.common.key_templates import template_of
+from router.worker.scripts.homes import FIRST_SAMPLES, SAMPLE_EVERY, SCRIPTS_MAX, Homes
 from tests.sim.sharers import calm_world, keys_of_all_shards
 from tests.sim.test_batching import CALM, Connection, direct, rest, stats
 from tests.sim.test_hot_scripts import run

@@ -79,6 +79,8 @@ class Driver:
             sample = await self._meter.sample(TICK_MS / 1000)
             if sample is None:
                 return
+            if self._regrouping.may_learn:
+                sample = await self._meter.weigh(sample, may_reuse=True)
         elif reshaper.is_saving:  # the clients may want the time that the save has taken
             return
         began, may_learn = time.thread_time(), self._regrouping.may_learn

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import time
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
-from actors.ipc.messages import TakeSample
+from actors.ipc.messages import SampleBytes, TakeSample
 from protocol.commands import CommandTable, F
+from protocol.slots import active_groups
+from router.common.key_templates import Template, predicts, template_of
 from router.control.supervisor.supervisor import Supervisor
 from router.shape.classify import kind_of, needs_every_shard
+from router.shape.learning import needs_weighing
 from router.shape.load import Load
 from router.shape.traffic import Kind, Request, Sample
 from shards.series_tables.links import appends_need_plan
 
 STORED_KEYS: Final = 256
 JITTER: Final = 0.1
+WEIGHED_SECONDS: Final = 300.0
+"""How long `shards auto` reuses a walk over all keys."""
 
 
 class Meter:
@@ -33,6 +39,8 @@ class Meter:
         self._is_idle = False
         self._processes: list[int] = []  # the pids that `_totals` came from
         self._totals: list[float] = []
+        self._weighed: Sequence[tuple[bytes, int]] = ()
+        self._weighed_until = 0.0
         self._overhead_us = 0.0  # the shards' time per command outside its handler
 
     async def load(self) -> Load | None:
@@ -95,6 +103,17 @@ class Meter:
         data_bytes = self._supervisor.plan.page.total("used_memory")
         return Sample(self._requests(answer["requests"]), answer["stored"], data_bytes)
 
+    async def weigh(self, sample: Sample, *, may_reuse: bool) -> Sample:
+        """Add keys that were drawn by their size, if those could matter. O(keys)"""
+        if not needs_weighing(sample, active_groups()):
+            return sample
+        if not may_reuse or time.monotonic() >= self._weighed_until:
+            message: SampleBytes = {"op": "sample-bytes", "keys": STORED_KEYS}
+            (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message)
+            self._weighed, self._weighed_until = answer or (), time.monotonic() + WEIGHED_SECONDS
+            self.reset()  # the walk was not the clients' load
+        return replace(sample, weighed=self._weighed)
+
     def _requests(self, sampled: Sequence[Sequence[Any]]) -> list[Request]:
         """Convert samples of client traffic to the `Request` objects that `shards auto` analyzes.
 
@@ -104,6 +123,7 @@ class Meter:
         forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
         for ids, is_exec, commands, *rest in sampled:
             forms[tuple(ids), is_exec, commands].append(rest)
+        unroutable = _unroutable_scripts((call, keys) for *_, keys, call in sampled)
         requests: list[Request] = []
         for (ids, is_exec, commands), alike in forms.items():
             used = [self._table.by_id[id] for id in ids]
@@ -111,10 +131,23 @@ class Meter:
             median_us = sorted(us for us, *_ in alike)[len(alike) // 2]
             microseconds = median_us + self._overhead_us * commands
             appends = any(F.LINKED | F.DENYOOM in command.flags for command in used)
-            for _, weight, keys in alike:
-                request = Request(kind, tuple(keys), commands, microseconds, weight, everywhere)
+            for _, weight, keys, call in alike:
+                traits = everywhere, bool(call) and call[1] in unroutable
+                request = Request(kind, tuple(keys), commands, microseconds, weight, *traits)
                 requests.append(_with_links(request) if appends else request)
         return requests
+
+
+def _unroutable_scripts(calls: Iterable[tuple[list[bytes] | None, list[bytes]]]) -> set[bytes]:
+    """Return the scripts without KEYS whose keys mostly defeat the workers' templates."""
+    templates: dict[bytes, Template] = {}
+    misses: Counter[bytes] = Counter()  # less the hits
+    for call, keys in calls:
+        if call and keys:
+            if (template := templates.get(call[1])) is not None:
+                misses[call[1]] += -1 if predicts(template, call, keys) else 1
+            templates[call[1]] = template_of(min(keys, key=len), call)
+    return set(+misses)
 
 
 def _with_links(request: Request) -> Request:

@@ -17,8 +17,7 @@ from router.control.shape.meter import Meter
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from router.shape.advisor import thinned
-from router.shape.learning import learn_groups, prune_groups
-from router.shape.policy import split_warning
+from router.shape.policy import forecast_split, split_warning
 from router.shape.traffic import Request, Sample
 
 TICK_SECONDS: Final = 0.5
@@ -41,9 +40,9 @@ class Placement:
             return False
         if config["replicaof"] or (sample := await self._sample()) is None:
             return False
-        before = groups = active_groups()
-        if self._regrouping.may_learn:
-            groups = learn_groups(sample, prune_groups(sample, groups))
+        before, may_learn = active_groups(), self._regrouping.may_learn
+        sample = await self._meter.weigh(sample, may_reuse=False) if may_learn else sample
+        groups = forecast_split(sample, before, count, may_learn=may_learn).groups
         if groups != before:
             try:
                 await self._regrouping.regroup(groups)

@@ -15,19 +15,13 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
-from protocol.slots import key_slot
+from router.common.key_templates import KEY_BYTES_MAX, Template, predicts, template_of
 
-FIRST_ARGUMENT: Final = 3
 SCRIPTS_MAX: Final = 512
 """With more scripts than this, the one that was least recently returned is forgotten."""
-KEY_BYTES_MAX: Final = 512
-ARGUMENTS_MAX: Final = 32
-"""Only this many arguments are searched for in a key."""
 FIRST_SAMPLES: Final = 8
 SAMPLE_EVERY: Final = 127
 """A script's first FIRST_SAMPLES returned calls are sampled, and then one in this many."""
-
-Template = tuple[bytes | int, ...]
 
 
 @dataclass(slots=True)
@@ -85,35 +79,8 @@ class Homes:
         samples.is_due = False
         if not keys:
             return
-        if samples.candidate is not None and _predicts(samples.candidate, args, keys):
+        if samples.candidate is not None and predicts(samples.candidate, args, keys):
             self.templates[name] = samples.candidate
             return
         self.templates.pop(name, None)
         samples.candidate = template_of(min(keys, key=len)[:KEY_BYTES_MAX], args)
-
-
-def _predicts(template: Template, args: list[bytes], keys: Collection[bytes]) -> bool:
-    if any(isinstance(part, int) and part >= len(args) for part in template):
-        return False
-    return {key_slot(key_from(template, args))} == set(map(key_slot, keys))
-
-
-def key_from(template: Template, args: list[bytes]) -> bytes:
-    parts = (args[part][:KEY_BYTES_MAX] if isinstance(part, int) else part for part in template)
-    return b"".join(parts)
-
-
-def template_of(key: bytes, args: list[bytes]) -> Template:
-    """Split `key` into constant bytes and indexes into `args`. Longer arguments match first."""
-    parts: list[bytes | int] = [key]
-    indexes = range(FIRST_ARGUMENT, min(len(args), FIRST_ARGUMENT + ARGUMENTS_MAX))
-    for index in sorted(indexes, key=lambda index: -len(args[index])):
-        split: list[bytes | int] = []
-        for part in parts:
-            if isinstance(part, int) or not args[index]:
-                split.append(part)
-                continue
-            first, *others = part.split(args[index])
-            split += [first, *(piece for other in others for piece in (index, other))]
-        parts = split
-    return tuple(part for part in parts if part != b"")

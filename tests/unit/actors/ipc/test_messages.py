@@ -28,6 +28,7 @@ reload(flush,replace,sources) reload-log() replication-order(fields,order) reset
 resume-indexes()
 resync(libraries?,step) revoke(caller) rewrite-commit() rewrite-cut(base,generation,save,second)
 rewrite-finish() rewrite-forget() rewrite-prepare(directory,log) sample(keys,tick)
+sample-bytes(keys)
 save(directory?,id?,index?,keep,path,position?,shards?) saved() seek-hold() settle() settle-log()
 shutdown(at_once) slots-await(slots?) slots-awaited(slots) slots-blocked(slots) slots-charge(slots?)
 slots-compact(slack,spare) slots-count(database,slots?) slots-credit(bytes) slots-drop(slots?)

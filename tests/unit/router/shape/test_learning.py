@@ -4,6 +4,7 @@ The result is a set of "key groups", which are rules on key prefixes. They must 
 are used together, not on what the keys are called.
 """
 
+from dataclasses import replace
 from random import Random
 from uuid import UUID
 
@@ -49,7 +50,7 @@ def test_a_queue_gets_one_slot_and_the_cache_stays_spread(flows):
 @pytest.mark.parametrize("templates", ["user:@a:cart user:@a:name", "t@a:cart t@a"])
 def test_each_user_gets_a_slot(separator, templates):
     templates = templates.replace(":", separator)
-    traffic = sample(flow(Kind.EXEC, templates), keys=stored(templates.split()[0], 256))
+    traffic = sample(script(templates), keys=stored(templates.split()[0], 256))
     groups = learn_groups(traffic, NO_GROUPS)
     assert len(groups.rules) == 1
     first, second = slots(groups, templates, 1), slots(groups, templates, 2)
@@ -163,8 +164,9 @@ def test_a_rule_needs_support(count):
         script("{a}:x {b}:x"),
         script("bull:mail:wait bull:mail:@a"),
         script("limit:@a"),
+        flow(Kind.EXEC, "shop:@a:views shop:@a:visitors"),
     ],
-    ids=["mget", "tags", "grouped", "one key"],
+    ids=["mget", "tags", "grouped", "one key", "independent commands"],
 )
 def test_nothing_is_learned_where_it_would_not_help(requests):
     assert learn_groups(sample(requests), BUILT_IN) == BUILT_IN
@@ -207,9 +209,7 @@ def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
 @pytest.mark.parametrize(
     ("kind", "pairs", "reads", "distinct", "is_learned"),
     [
-        (Kind.EXEC, 10, 270, 1000, False),
-        (Kind.EXEC, 10, 230, 1000, True),
-        (Kind.EXEC, 30, 270, 1000, True),
+        (Kind.EXEC, 30, 0, 1000, False),
         (Kind.DEPENDENT, 10, 690, 1000, False),
         (Kind.DEPENDENT, 10, 640, 1000, True),
         (Kind.DEPENDENT, 95, 900, 1000, True),
@@ -234,3 +234,19 @@ def test_a_few_sampled_users_do_not_share_one_slot(count):
     keys = [(b"limit:%d:a" % number, b"limit:%d:b" % number) for number in range(count)]
     traffic = sample([Request(Kind.DEPENDENT, one) for one in keys])
     assert learn_groups(traffic, NO_GROUPS).arguments() == ["limit: 2"]
+
+
+@pytest.mark.parametrize("kind", list(Kind))
+def test_no_rule_parts_the_keys_of_any_sampled_request(kind):
+    counters = script("shop:@a:views shop:@a:visitors")
+    assert learn_groups(sample(counters), NO_GROUPS).arguments() == ["shop: 2"]
+    rename = flow(kind, "{shop:@a:prices}:new shop:@a:prices", count=1)
+    groups = learn_groups(sample(counters, rename), NO_GROUPS)
+    assert len(slots(groups, "{shop:@a:prices}:new shop:@a:prices")) == 1
+
+
+@pytest.mark.parametrize(("heavy", "learns"), [(128, True), (129, False)])
+def test_a_rules_bytes_are_judged_by_the_keys_that_were_drawn_by_size(heavy, learns):
+    traffic = sample(script("report:@a report:@b"), data_bytes=1 << 30)
+    weighed = stored("report:@a", heavy) + stored("k:@a", 256 - heavy)
+    assert bool(learn_groups(replace(traffic, weighed=weighed), NO_GROUPS)) == learns

@@ -163,6 +163,9 @@ def test_interleaved_blocks_belong_to_their_clients():
     found = assess(capture(["a> MULTI", "b> MULTI", "c> GET k:@", *one, *other]), "--cpus=2")
     assert found["requests"] == 1800
     assert found["cross_shard_percent"]["transactions"] == pytest.approx(100 / 3 / 2, abs=0.01)
+    assert found["key_groups"] == []  # independent commands are cheap across shards
+    one[1] = "a> RENAME u_@_x u_@_y"
+    found = assess(capture(["a> MULTI", "b> MULTI", "c> GET k:@", *one, *other]), "--cpus=2")
     assert found["key_groups"] == ["key-group u_ 2x_"]
 
 

@@ -34,7 +34,7 @@ class Sampled(Shard):
         self.parts()
         return [
             (" ".join(TABLE.table.by_id[id].name for id in ids), is_exec, count, weight, keys)
-            for ids, is_exec, count, _, weight, keys in self.sampler.take()
+            for ids, is_exec, count, _, weight, keys, _ in self.sampler.take()
         ]
 
 
