@@ -31,8 +31,9 @@ from typing import Final
 
 from bench.macro import machine
 from bench.macro.full_memory import Client
-from bench.macro.servers import NEWEST, Server, compiled, start_redis, start_shardis
+from bench.macro.servers import NEWEST, Server, compiled, exchange, start_redis, start_shardis
 from bench.macro.throughput import table
+from shardctl.common.status import parse_info
 
 SERVERS: Final = {
     "Redis 8, LRU": (0, "allkeys-lru"),
@@ -54,14 +55,19 @@ class Cache:
     server: Server
     client: Client
     room: int
-    empty: int = 0  # used_memory without keys
+    empty: int = 0  # what counts towards maxmemory without keys
     misses: int = 0
     missed_bytes: int = 0
     fills: list[float] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.empty = self.server.used_memory()
+        self.empty = self.counted()
         self.client.call([("CONFIG", "SET", "maxmemory", self.empty + self.room)])
+
+    def counted(self) -> int:
+        """Leave out the further shards' fixed overhead, which would become room for data."""
+        info = parse_info(exchange(self.server.port, b"INFO memory\r\n").decode())
+        return int(info["used_memory"]) - int(info["mem_not_counted_for_evict"])
 
     def read(self, keys: Sequence[int], sizes: Sequence[int], *, counts: bool) -> None:
         replies = self.client.call([("GETRANGE", key, 0, 0) for key in keys])
@@ -106,7 +112,7 @@ def replay(trace: list[int], sigma: float, share: float, library: Path) -> list[
             for cache in caches:
                 cache.read(trace[at : at + BATCH], sizes, counts=is_warm)
                 if is_warm and at // BATCH % BATCHES_PER_READING == 0:
-                    cache.fills.append((cache.server.used_memory() - cache.empty) / cache.room)
+                    cache.fills.append((cache.counted() - cache.empty) / cache.room)
             time.sleep(max(began + at / REQUESTS_PER_SECOND - time.monotonic(), 0))
     return caches
 
