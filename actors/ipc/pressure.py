@@ -233,6 +233,7 @@ class Pressure:
         state[_READ_LEVEL], state[_KEYS_EXCEED] = measured, keys_exceed
         state[_LEVEL], state[_REFUSING] = level, min(level, own) >= Level.REFUSE
         state[_PEAK_LEVEL] = max(state[_PEAK_LEVEL], level)
+        state[_FREE_AT_DROP] = max(state[_FREE_AT_DROP], reading.free)  # what it has returned
         distance = reading.free - THRESHOLDS[min(measured, Level.REFUSE)] * unit
         wait_ms = min(max(distance / GROWTH_BYTES_PER_MS, READING_MS_MIN), READING_MS_MAX)
         cost_ms = (time.thread_time() - started) * 1000

@@ -29,6 +29,8 @@ cdef size_t buffer_bytes(Session session) noexcept:
     for i in range(ring_count(&session.ring)):
         pending = ring_at(&session.ring, session.ring.head + i)
         total += output_share(&pending.output)
+        if pending.shard < 0:       # the request and partial replies of a cross-shard command
+            total += pending.bytes
     return total
 
 

@@ -120,7 +120,7 @@ def test_a_held_client_has_no_locks(unread_bytes_max):
     PRESSURE.state[0] = Level.AMPLE
     world = start(replace(CALM, unread_bytes_max=unread_bytes_max))
     dispatcher = world.workers[0].host.dispatcher
-    dispatcher.pacer = None
+    dispatcher.pacer, dispatcher.read_bytes_min = None, (unread_bytes_max or 8 << 20) // 4
     reader = Reader(world, 1).send(*[("GET", A)] * COUNT, ("INCR", D))
     locks = world.shards[dispatcher.shard_of(0)].executor.locks
     while unread_bytes_max and not locks.tickets:
@@ -188,6 +188,8 @@ def test_every_client_gets_what_the_model_says_as_the_pressure_comes_and_goes(de
     options = Options(unread_bytes_max=400, clients=10, deaths=deaths, hang_ups=3)
     for seed in seeds(scaled(8, 200)):
         world = World(seed, options)
+        for worker in world.workers:
+            worker.host.dispatcher.read_bytes_min = 100  # a quarter of the limit, as in a server
         PRESSURE.state[0] = Level.HOLD_BACK
         for level in (Level.AMPLE, Level.HOLD_BACK) * (seed % 4):
             world.at_random(lambda level=level: PRESSURE.state.__setitem__(0, level))

@@ -53,6 +53,7 @@ from router.worker.dispatch.stream_reads cimport add_stream_read, count_streams,
 from sessions.buffers.output cimport output_bytes, output_free
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.rules cimport CLASS_NORMAL
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
 )
@@ -103,6 +104,10 @@ cdef dict POLICIES = {
 cdef inline bint reads_values(uint8_t policy) noexcept:
     """Whether the reply has an element for each item, and so can be large."""
     return policy in (POLICY_INTERLEAVE, POLICY_STREAMS) or has_commands(policy)
+
+
+cdef inline bint has_hard_limit(Session session) noexcept:
+    return session.rules.output_hard[session.output_class] != 0
 
 
 cdef inline bint is_pipelining(Session session) noexcept:
@@ -185,8 +190,9 @@ cdef class Coordination(MergedRequest):
         describe_client(&self.run, session)
         self.run.client = self.slot
         self.run.flags = RUN_INTERNAL | session.run_flags & RUN_NO_TOUCH
-        if unlikely(session.rules.output_hard[session.output_class]
-                    or (self.batches.client_limit and not self.writes)) and not is_merged(policy):
+        if not is_merged(policy) and (has_hard_limit(session) or (
+                not self.writes and (self.batches.client_limit or reads_values(policy)
+                                     and session.output_class == CLASS_NORMAL))):
             self.run.flags |= RUN_FOR_CLIENT
         return 0
 
@@ -623,7 +629,8 @@ cdef class Coordination(MergedRequest):
             self.take_long(&participant.output)
         elif self.phase != PHASE_RELEASE:
             self.parse(participant)
-            if unlikely(self.run.flags & RUN_FOR_CLIENT or self.batches.client_limit):
+            if unlikely(self.batches.client_limit or participant.reply.size > BULK_BYTES_MIN
+                        or has_hard_limit(<Session>self.batches.slots[self.client])):
                 self.limit_reply(participant)
         participant.pending = False
         return self.advance()

@@ -128,7 +128,7 @@ cdef class MergedRequest(CountedRequest):
         return 0
 
     cdef int limit_reply(self, Participant *participant) except -1:
-        """Apply the client's hard output limit and maxmemory-clients to one shard's reply."""
+        """Count one shard's reply as the client's, and apply the client's limits to it."""
         cdef Session session = <Session>self.batches.slots[self.client]
         cdef Pending *pending = ring_at(&session.ring, self.sequence)
         cdef size_t size = min(participant.reply.size, <size_t>(UINT32_MAX - pending.bytes))
@@ -139,10 +139,11 @@ cdef class MergedRequest(CountedRequest):
             self.reply_bytes > OVERSIZE_BYTES_MIN and not self.is_planned
             and 0 < session.rules.output_hard[session.output_class] < self.reply_bytes)
         self.is_oversize |= is_oversize
-        if self.batches.client_limit and not is_oversize:
+        if not is_oversize:
             pending.bytes += size
             session.ring.bytes += size
-            weigh_reply(session, size)
+            if self.batches.client_limit:
+                weigh_reply(session, size)
         if is_oversize or session.state & STATE_CLOSED:
             drop_reply(participant)
         return 0

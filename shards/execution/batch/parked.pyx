@@ -281,7 +281,7 @@ cdef int park(ParkedRuns parks, Peer peer, ParkedRun parked) except -1:
 
 
 cdef bint is_client_read(ParkedRuns parks, const RunHeader *run) noexcept:
-    """Whether this is part of a lock-free cross-shard read, for a client with a memory limit."""
+    """Whether this is part of a lock-free cross-shard read, whose reply is for one client."""
     cdef uint32_t i
     if not run.flags & RUN_FOR_CLIENT or (run.flags & RUN_TRANSACTION and not is_one_phase(run)):
         return False
