@@ -95,18 +95,6 @@ def test_a_subscriber_that_stays_behind_holds_only_what_it_has_not_read(
                 expect(reader, encode("message", "c", message), 100)
 
 
-def test_a_monitor_that_stays_behind_holds_only_what_it_has_not_read(own_server: Start) -> None:
-    server, value = own_server(shards=1, workers=1), "x" * 10_000
-    with server.client() as monitor, server.client() as writer:
-        monitor.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
-        monitor.call("MONITOR")
-        with growing_by_less_than(server, 45 * MIB), monitor.socket.makefile("rb") as lines:
-            for step in range(80):
-                writer.pipeline([("SET", "key", value)] * 100)
-                for _ in range(100 if step >= 10 else 0):
-                    assert lines.readline().endswith(b'x"\r\n')
-
-
 def test_an_occasional_large_reply_leaves_no_buffer_behind(own_server: Start) -> None:
     server, value = own_server(shards=1, workers=1), NOISE[:60_000]
     call(server, "SET", "page", value)
@@ -173,7 +161,10 @@ def test_a_message_for_many_subscribers_is_held_and_counted_once(
     server, message = own_server(shards=1, workers=1, extra=LIMITED), NOISE[:size]
     readers = [subscribe(server) for _ in range(20)]
     with server.client() as writer, within_its_limit(server):
+        ballast = LIMIT_BYTES - pss_bytes(server.pid) - 45 * MIB
+        writer.call("DEBUG", "POPULATE", ballast // 10_000, "key", 10_000)
         for _ in range(100):
+            time.sleep(0.005)
             writer.pipeline([("PUBLISH", "c", message)] * (100_000 // size))
         time.sleep(0.5)
         for reader in readers:

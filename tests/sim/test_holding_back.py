@@ -183,6 +183,17 @@ def test_a_subscriber_that_is_behind_can_still_unsubscribe():
     assert not reader.session.subscribes
 
 
+def test_a_monitor_that_stays_behind_keeps_only_what_it_has_not_read():
+    session, lines = Reader(start(), 1).session, b"+line\r\n" * 1000
+    session.show(lines * 20)
+    for _ in range(300):
+        session.show(lines)
+        assert session.take_output(len(lines)) == lines
+    figures = session.buffer_figures()
+    assert figures["omem"] == 20 * len(lines)
+    assert max(figures["rbs"], figures["tot-mem"] - figures["omem"]) < 100_000
+
+
 @pytest.mark.parametrize("deaths", [0, 4])
 def test_every_client_gets_what_the_model_says_as_the_pressure_comes_and_goes(deaths):
     options = Options(unread_bytes_max=400, clients=10, deaths=deaths, hang_ups=3)

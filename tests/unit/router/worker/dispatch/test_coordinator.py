@@ -12,6 +12,7 @@ from actors.ipc.page import SharedPage
 from persistence.commit.debts import Debts, debts_in
 from persistence.commit.journal import Journal
 from protocol.replies import replies
+from protocol.run_flags import FOR_CLIENT
 from tests.support.envelopes import (
     BULK_BYTES_MIN,
     RUN_AT_ONCE,
@@ -57,7 +58,7 @@ def words(run: Run) -> list[bytes]:
 def take(rig: Rig, shard: int, flags: int) -> Run:
     """Assert that `shard` received exactly one request, with these `flags`, and return it."""
     (run,) = rig.shards[shard].runs()
-    assert run.flags == flags
+    assert run.flags & ~FOR_CLIENT == flags
     return run
 
 
@@ -121,6 +122,15 @@ def test_a_read_is_answered_with_its_locks(rig: Rig) -> None:
     for shard in (0, 2):
         answer(rig, shard, RELEASE, OK)
     assert rig.dispatcher.coordinator.open == 0
+
+
+@pytest.mark.parametrize(("name", "may_wait"), [("MGET", True), ("EXISTS", False), ("DEL", False)])
+def test_only_reads_of_values_may_wait_for_a_worker_that_is_behind(
+    rig: Rig, name: str, may_wait: bool
+) -> None:
+    rig.send(rig.client(), [name, rig.key(0), rig.key(1)])
+    (run,) = rig.shards[0].runs()
+    assert bool(run.flags & FOR_CLIENT) == may_wait
 
 
 def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> None:
@@ -220,7 +230,7 @@ def test_a_pipeline_does_not_wait_where_nothing_is_refused(rig: Rig) -> None:
     rig.send(client, ["DEL", *both], ["UNLINK", *both], ["GET", both[0]])
     runs = rig.shards[0].runs()
     lock = LOCK | RUN_PREPARE
-    assert [run.flags for run in runs] == [lock, lock, 0]
+    assert [run.flags & ~FOR_CLIENT for run in runs] == [lock, lock, 0]
     assert runs[0].client != runs[1].client
 
 
@@ -273,7 +283,7 @@ def test_nobody_else_waits_for_a_shard_that_does_not_turn(rig: Rig) -> None:
     assert clients[0].take() == LOADING + b"$-1\r\n"
     assert clients[1].take() == LOADING
     releases = rig.shards[0].runs()
-    assert [run.flags for run in releases] == [RELEASE, RELEASE]
+    assert [run.flags & ~FOR_CLIENT for run in releases] == [RELEASE, RELEASE]
     rig.shards[0].answer(reply_to(late, b""), *(reply_to(run, OK) for run in releases))
     rig.tick()
     rig.send(clients[0], ["DEL", rig.key(0), rig.key(1)])
@@ -281,7 +291,7 @@ def test_nobody_else_waits_for_a_shard_that_does_not_turn(rig: Rig) -> None:
     coordinator.check()
     rig.dispatcher.set_stuck([])
     runs = rig.shards[1].runs()
-    assert [run.flags for run in runs] == [lock, lock, RELEASE, RELEASE]
+    assert [run.flags & ~FOR_CLIENT for run in runs] == [lock, lock, RELEASE, RELEASE]
     rig.shards[1].answer(*(reply_to(run, CLOCK) for run in runs))
     rig.tick()
     rig.send(clients[0], ["DEL", rig.key(0), rig.key(1)])
