@@ -24,6 +24,8 @@ CHECK_SHARE_MAX: Final = 0.1
 """The share of the time that checks may take while buffers grow, short of the last level."""
 UNMEASURED_GROWTH_BYTES_MAX: Final = 2 * STEP_BYTES
 """Under pressure, buffers may grow by this much before the free memory is read again."""
+STALLED_LEAD_SHARE: Final = 8
+STALLED_LEAD_BYTES_MAX: Final = 32 << 20
 TRIM_SECONDS: Final = 10.0
 URGENT_TRIM_SECONDS: Final = 0.05
 """How long a worker keeps the free pages after heavy traffic, normally and under pressure."""
@@ -90,7 +92,9 @@ class ClientMemory:
             wait = URGENT_TRIM_SECONDS if level >= Level.GIVE_BACK else TRIM_SECONDS
             if now - self._trimmed_at >= wait or level == Level.DROP:
                 self._trim(now)
-        if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS)):
+        # A large stalled client goes a little early, before its growth has others' writes refused.
+        lead = min(sum(stalled.values()) // STALLED_LEAD_SHARE, STALLED_LEAD_BYTES_MAX)
+        if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS, lead)):
             self._disconnect(stalled if drop.is_stalled else sizes, drop)
             self._trim(now)
         self.on_reading()

@@ -135,13 +135,16 @@ def test_an_unread_monitor_is_named_and_then_disconnected(watched):
 
 
 def test_a_slow_reader_keeps_its_reply_while_memory_is_short(start):
-    server = start("--memory-limit 100mb")  # the processes alone take that much
+    server = start("--memory-limit 400mb")
     with server.client() as client:
         assert client.call("SET", "large", MEGABYTE * 20) == OK
         client.send(encode("GET", "large"))
         until(lambda: int(info(server, "memory")["mem_clients_normal"]) > 10 << 20)
+        used = int(info(server, "memory")["used_memory_rss"])
+        assert call(server, "CONFIG", "SET", "memory-limit", used + (13 << 20)) == OK
         time.sleep(1.5)
         assert client.read_reply() == bulk(MEGABYTE * 20)
+        assert call(server, "CONFIG", "SET", "memory-limit", "100mb") == OK  # less than it uses
         client.send(encode("GET", "large"))
         until(lambda: info(server, "stats")["evicted_clients"] == "1", 20)
 

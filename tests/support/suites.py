@@ -114,7 +114,9 @@ LONG = [
         shardis_command shared_state slowlog_blame startup_traps timeseries tls
         tools_follow_the_server transactions undated_writes virtual_cores""",
     ),
-    *files("integration", "incidents secrets"),
+    *files("integration", "client_memory incidents secrets"),
+    *files("pressure", "pressure"),
+    *files("sim", "holding_back"),
     "integration/test_clients.py::test_redis_benchmark_*",
     "integration/test_json.py::test_writes_reach_*",
     "integration/test_scripts.py::test_a_script_that_*",
@@ -159,6 +161,8 @@ LONG = [
 ]
 # Samples of long and extended files, which run in `make test` so that it reaches their areas.
 SAMPLES = [
+    "integration/test_client_memory.py::test_a_long_pipeline_*[[]one shard]",
+    "sim/test_holding_back.py::test_a_held_client_*",
     "integration/test_appendonly.py::test_what_was_answered_is_there_after_a_kill*",
     "integration/test_cluster.py::test_redis_py_*",
     *(

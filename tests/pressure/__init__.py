@@ -1,0 +1,1 @@
+"""The seeded check that a full server stays within its memory limit."""

@@ -1,0 +1,154 @@
+"""Runs two to four holders of memory at once, on a full server with the advised `maxmemory`.
+
+A seed draws the holders, which of them stall, the AOF, and the numbers of workers and shards. The
+test fails if the summed PSS passes the limit, if a healthy holder is dropped, or if the memory does
+not return. If commands were refused although nothing stalled, Redis runs the same draw: when it
+refuses nothing and stays a fifth below the limit, the refusals are a fault too.
+
+SHARDIS_PRESSURE_SEEDS    the seeds of the short run, separated by commas
+SHARDIS_PRESSURE_SECONDS  the duration of the long run, which draws new seeds
+SHARDIS_PRESSURE_TREE     another built tree to check
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import resource
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+import pytest
+
+from tests.pressure.holders import HOLDERS, MAY_STALL, Holder, replica
+from tests.pressure.scene import LIMIT_BYTES, MIB, Limited, Scene
+from tests.support.memory_peak import MemoryPeak
+from tests.support.servers import Oracle, Server
+
+SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "1,2").split(",")]
+LONG_SECONDS = float(os.environ.get("SHARDIS_PRESSURE_SECONDS", 1800))
+LOAD_SECONDS = 8.0
+RETURN_SECONDS = 20.0
+KEPT_BYTES_MAX = 40 * MIB
+PROCESS_BYTES = 18 * MIB
+"""The advice leaves this much for the replicator. Any new process may keep it."""
+
+pytestmark = [
+    pytest.mark.usefixtures("ours_only"),
+    pytest.mark.fresh_interpreter,
+    pytest.mark.skipif(
+        "asan" in os.environ.get("LD_PRELOAD", ""),
+        reason="sanitizers take their own time and memory",
+    ),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Draw:
+    seed: int
+    shards: int
+    workers: int
+    has_aof: bool
+    holders: dict[Holder, bool]  # whether each one stalls
+
+    @classmethod
+    def of(cls, seed: int) -> Draw:
+        rng = random.Random(seed)
+        holders = rng.sample(HOLDERS, rng.randint(2, 4))
+        stalls = {one: one in MAY_STALL and rng.random() < 0.4 for one in holders}
+        return cls(seed, rng.choice([1, 1, 2]), rng.choice([1, 1, 2]), rng.random() < 0.3, stalls)
+
+    @property
+    def options(self) -> tuple[str, ...]:
+        return (
+            *("--maxmemory-policy", "allkeys-lru", "--repl-diskless-sync-delay", "0"),
+            *("--appendonly", "yes" if self.has_aof else "no"),
+        )
+
+    def __str__(self) -> str:
+        names = ["stalled " * stalls + one.__name__ for one, stalls in self.holders.items()]
+        shape = f"{self.shards} shards, {self.workers} workers" + ", AOF" * self.has_aof
+        return f"seed {self.seed} ({shape}; {', '.join(names)})"
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    peak_bytes: int
+    excess_bytes: int  # still taken afterwards, beyond what may stay
+    refusals: int
+    dropped: list[str]  # healthy holders
+
+
+def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> Outcome:
+    scene, dropped = Scene(server), []
+    with MemoryPeak(server.pid) as memory:
+        with scene.cleanup, ThreadPoolExecutor(len(draw.holders)) as pool:
+            scene.fill(maxmemory)
+            before = memory.current_bytes() - PROCESS_BYTES * len(server.pids())
+            runs = {
+                one: pool.submit(one, scene, random.Random(f"{draw.seed}{one.__name__}"), stalls)
+                for one, stalls in draw.holders.items()
+            }
+            time.sleep(LOAD_SECONDS)
+            scene.over.set()
+            for one, run in runs.items():
+                try:
+                    run.result()
+                except OSError as error:
+                    if not draw.holders[one]:
+                        dropped.append(f"{one.__name__}: {error!r}")
+        deadline = time.monotonic() + return_seconds
+        while True:
+            allowed = before + PROCESS_BYTES * len(server.pids()) + KEPT_BYTES_MAX
+            excess = memory.current_bytes() - allowed
+            if excess <= 0 or time.monotonic() > deadline:
+                return Outcome(memory.peak_bytes(), excess, scene.refusals, dropped)
+            time.sleep(0.2)
+
+
+def redis_serves_it_with_ease(draw: Draw, maxmemory: int) -> bool:
+    server = Oracle(*draw.options)
+    try:
+        outcome = play(draw, server.start(), maxmemory, 0)
+    finally:
+        server.kill()
+    print(f"  Redis: peak {outcome.peak_bytes // MIB} MB, {outcome.refusals} refusals")
+    return not (outcome.refusals or outcome.dropped) and outcome.peak_bytes <= LIMIT_BYTES * 0.8
+
+
+def faults_of(seed: int) -> list[str]:
+    draw = Draw.of(seed)
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    server = Limited(draw.shards, draw.workers, draw.options)
+    try:
+        server.start()
+        maxmemory = server.advised_maxmemory() - PROCESS_BYTES * (replica in draw.holders)
+        outcome = play(draw, server, maxmemory, RETURN_SECONDS)
+    finally:
+        server.kill()
+    print(f"{draw}: peak {outcome.peak_bytes // MIB} MB, {outcome.refusals} refusals")
+    faults = [f"dropped {one}" for one in outcome.dropped]
+    if outcome.peak_bytes > LIMIT_BYTES:
+        faults.append(f"took {outcome.peak_bytes // MIB} MB")
+    if outcome.excess_bytes > 0:
+        faults.append(f"kept {(outcome.excess_bytes + KEPT_BYTES_MAX) // MIB} MB")
+    may_refuse = any(draw.holders.values())
+    if outcome.refusals and not may_refuse and redis_serves_it_with_ease(draw, maxmemory):
+        faults.append(f"refused {outcome.refusals} commands that Redis serves")
+    return [f"{draw}: {fault}" for fault in faults]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_full_server_stays_within_its_limit(seed: int) -> None:
+    assert faults_of(seed) == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(0)
+def test_a_full_server_stays_within_its_limit_for_long() -> None:
+    deadline, faults = time.monotonic() + LONG_SECONDS, []
+    while time.monotonic() < deadline:
+        faults += faults_of(random.SystemRandom().randrange(1 << 30))
+    assert not faults, "\n".join(faults)
