@@ -195,7 +195,9 @@ def test_the_memory_of_a_dropped_replica_returns(reaches_limit):
         frozen.ack()
         free = primary.free
         primary.write(270 * MB if reaches_limit else 0.7 * free, 150 * MB)
-        assert call(primary.server, "CLIENT", "KILL", "TYPE", "replica") == b":%d\r\n" % (not reaches_limit)
+        assert call(primary.server, "CLIENT", "KILL", "TYPE", "replica") == b":%d\r\n" % (
+            not reaches_limit
+        )
         await_info(primary.server, connected_slaves=0)
         primary.await_return(free)
         await_buffers_gone(primary.server)
@@ -318,7 +320,9 @@ def test_writes_for_a_stopped_replicator_are_given_up():
         follow(replica, primary.server)
         with stopped(pid_of(primary.server, "replicator")):
             primary.write(primary.free + 20 * MB, 40 * MB)
-            until(lambda: "wait for the replicator" in primary.server.log(), 20)
+            is_given_up = lambda: "wait for the replicator" in primary.server.log()  # noqa: E731
+            primary.write(150 * MB, 5 * MB, done=is_given_up)
+            assert is_given_up()
         until(lambda: call(primary.server, "SET", "key", 1) == OK, 20)
         await_info(primary.server, "stats", sync_full=2)
         await_sync(primary.server, replica)

@@ -10,6 +10,7 @@ import pytest
 
 from actors.system.disk_space import is_in_memory
 from tests.production.meters import PeakMemory
+from tests.support.patience import attempts
 from tests.support.replicas import OK, ManualReplica, await_info, follow, info, running
 
 KEYS = 2400
@@ -27,13 +28,19 @@ def directory():
 
 
 def write_all(server, command, *args, may_refuse=False):
-    """Run a command on each of 150 MB of keys, and return the server's peak memory in MB."""
+    """Run a command on each of 150 MB of keys, and return the server's peak memory in MB.
+
+    With `may_refuse`, go on through -OOM, which must end when the stalled replica is dropped.
+    """
     with server.client() as client, PeakMemory(server) as memory:
         peak = 0
         for first in range(0, KEYS, 30):
-            replies = client.pipeline([(command, key, *args) for key in range(first, first + 30)])
-            served = {one for one in replies if not (may_refuse and one.startswith(b"-OOM"))}
-            assert served <= {OK, b":%d\r\n" % len(VALUE)}
+            commands = [(command, key, *args) for key in range(first, first + 30)]
+            for _ in attempts(20, "writes are still refused"):
+                replies = client.pipeline(commands)
+                if not (may_refuse and any(reply.startswith(b"-OOM") for reply in replies)):
+                    break
+            assert set(replies) <= {OK, b":%d\r\n" % len(VALUE)}
             peak = max(peak, memory.take() >> 20)
     return peak
 

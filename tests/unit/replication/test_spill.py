@@ -80,7 +80,9 @@ def test_it_agrees_with_a_plain_string(tmp_path, monkeypatch, seed):
         rig, rng, from_files = Rig(tmp_path), Random(seed), 0
         backlog = rig.backlog
         for _ in range(100):
-            length = rng.choice([100, 70_000, 600_000, 600_000, SHARED_BYTES_MIN * (rng.random() < 0.3)])
+            length = rng.choice(
+                [100, 70_000, 600_000, 600_000, SHARED_BYTES_MIN * (rng.random() < 0.3)]
+            )
             rig.append(NOISE[rng.randrange(MB) :][:length])
             rig.spill.write_until(rng.randint(backlog.memory_start, backlog.end))
             if rng.random() < 0.1:  # also while a write is in flight
