@@ -162,17 +162,20 @@ def await_buffers_gone(primary: Server) -> None:
 
 
 def test_the_memory_of_a_lag_is_there_for_large_transactions_afterwards():
-    with full_primary() as primary, running(shards=1) as replica:
-        with linked(primary.server, replica) as link:
-            await_sync(primary.server, replica)
-            free = primary.free
-            with link.frozen():
-                primary.write(min(120 * MB, 0.8 * free))
-            await_sync(primary.server, replica)
-            primary.await_return(free)
-            for _ in range(4):
-                primary.run([("MULTI",), *primary.sets(range(free // 40_000)), ("EXEC",)])
-            assert_never_dropped(primary.server, replica)
+    with (
+        full_primary() as primary,
+        running(shards=1) as replica,
+        linked(primary.server, replica) as link,
+    ):
+        await_sync(primary.server, replica)
+        free = primary.free
+        with link.frozen():
+            primary.write(min(120 * MB, 0.8 * free))
+        await_sync(primary.server, replica)
+        primary.await_return(free)
+        for _ in range(4):
+            primary.run([("MULTI",), *primary.sets(range(free // 40_000)), ("EXEC",)])
+        assert_never_dropped(primary.server, replica)
 
 
 @pytest.mark.parametrize("kind", [lambda: running(shards=1), redis_replica], ids=["ours", "redis"])
@@ -314,7 +317,9 @@ def test_a_replica_spills_for_its_own_replica():
 
 def test_writes_for_a_stopped_replicator_are_given_up():
     with (
-        full_primary("--health-grace-period", "600", may_refuse=True) as primary,
+        full_primary(
+            "--health-grace-period", "600", "--worker-stuck-timeout", "600", may_refuse=True
+        ) as primary,
         running(shards=1) as replica,
     ):
         follow(replica, primary.server)

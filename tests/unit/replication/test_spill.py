@@ -61,8 +61,11 @@ class Rig:
     async def open_files(self) -> int:
         await module._WRITES.drain()
         await module._READS.drain()
-        links = [one.resolve() for one in Path("/proc/self/fd").iterdir()]
-        return sum(link.is_relative_to(self.directory) for link in links)
+        return files_in(self.directory)
+
+
+def files_in(directory: Path) -> int:
+    return sum(one.resolve().is_relative_to(directory) for one in Path("/proc/self/fd").iterdir())
 
 
 @pytest.fixture(autouse=True)
