@@ -162,17 +162,20 @@ def await_buffers_gone(primary: Server) -> None:
 
 
 def test_the_memory_of_a_lag_is_there_for_large_transactions_afterwards():
-    with full_primary() as primary, running(shards=1) as replica:
-        with linked(primary.server, replica) as link:
-            await_sync(primary.server, replica)
-            free = primary.free
-            with link.frozen():
-                primary.write(min(120 * MB, 0.8 * free))
-            await_sync(primary.server, replica)
-            primary.await_return(free)
-            for _ in range(4):
-                primary.run([("MULTI",), *primary.sets(range(free // 40_000)), ("EXEC",)])
-            assert_never_dropped(primary.server, replica)
+    with (
+        full_primary() as primary,
+        running(shards=1) as replica,
+        linked(primary.server, replica) as link,
+    ):
+        await_sync(primary.server, replica)
+        free = primary.free
+        with link.frozen():
+            primary.write(min(120 * MB, 0.8 * free))
+        await_sync(primary.server, replica)
+        primary.await_return(free)
+        for _ in range(4):
+            primary.run([("MULTI",), *primary.sets(range(free // 40_000)), ("EXEC",)])
+        assert_never_dropped(primary.server, replica)
 
 
 @pytest.mark.parametrize("kind", [lambda: running(shards=1), redis_replica], ids=["ours", "redis"])
@@ -195,7 +198,9 @@ def test_the_memory_of_a_dropped_replica_returns(reaches_limit):
         frozen.ack()
         free = primary.free
         primary.write(270 * MB if reaches_limit else 0.7 * free, 150 * MB)
-        assert call(primary.server, "CLIENT", "KILL", "TYPE", "replica") == b":%d\r\n" % (not reaches_limit)
+        assert call(primary.server, "CLIENT", "KILL", "TYPE", "replica") == b":%d\r\n" % (
+            not reaches_limit
+        )
         await_info(primary.server, connected_slaves=0)
         primary.await_return(free)
         await_buffers_gone(primary.server)
@@ -312,13 +317,17 @@ def test_a_replica_spills_for_its_own_replica():
 
 def test_writes_for_a_stopped_replicator_are_given_up():
     with (
-        full_primary("--health-grace-period", "600", may_refuse=True) as primary,
+        full_primary(
+            "--health-grace-period", "600", "--worker-stuck-timeout", "600", may_refuse=True
+        ) as primary,
         running(shards=1) as replica,
     ):
         follow(replica, primary.server)
         with stopped(pid_of(primary.server, "replicator")):
             primary.write(primary.free + 20 * MB, 40 * MB)
-            until(lambda: "wait for the replicator" in primary.server.log(), 20)
+            is_given_up = lambda: "wait for the replicator" in primary.server.log()  # noqa: E731
+            primary.write(150 * MB, 5 * MB, done=is_given_up)
+            assert is_given_up()
         until(lambda: call(primary.server, "SET", "key", 1) == OK, 20)
         await_info(primary.server, "stats", sync_full=2)
         await_sync(primary.server, replica)

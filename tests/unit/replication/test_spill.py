@@ -61,8 +61,11 @@ class Rig:
     async def open_files(self) -> int:
         await module._WRITES.drain()
         await module._READS.drain()
-        links = [one.resolve() for one in Path("/proc/self/fd").iterdir()]
-        return sum(link.is_relative_to(self.directory) for link in links)
+        return files_in(self.directory)
+
+
+def files_in(directory: Path) -> int:
+    return sum(one.resolve().is_relative_to(directory) for one in Path("/proc/self/fd").iterdir())
 
 
 @pytest.fixture(autouse=True)
@@ -80,7 +83,9 @@ def test_it_agrees_with_a_plain_string(tmp_path, monkeypatch, seed):
         rig, rng, from_files = Rig(tmp_path), Random(seed), 0
         backlog = rig.backlog
         for _ in range(100):
-            length = rng.choice([100, 70_000, 600_000, 600_000, SHARED_BYTES_MIN * (rng.random() < 0.3)])
+            length = rng.choice(
+                [100, 70_000, 600_000, 600_000, SHARED_BYTES_MIN * (rng.random() < 0.3)]
+            )
             rig.append(NOISE[rng.randrange(MB) :][:length])
             rig.spill.write_until(rng.randint(backlog.memory_start, backlog.end))
             if rng.random() < 0.1:  # also while a write is in flight
