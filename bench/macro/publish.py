@@ -84,14 +84,11 @@ def pages(root: Path) -> dict[Path, str]:
 
 def _summary(result: dict[str, Any]) -> str:
     """Return the README's chart and table, and its sentences on the overview."""
-    parts, rows = [], []
+    parts = []
     if "mixed" in result:
-        parts.append(f"![Throughput of mixed traffic, as a ratio to Redis]({CHART})")
-        rows += report_mixed.Report(result["mixed"]).summary()
-    if "busy_saves" in result:
-        rows += busy_saves.times(result["busy_saves"])
-    if rows:
         labels = [report_mixed.LABELS[row] for row in report_mixed.HEADLINE]
+        rows = report_mixed.Report(result["mixed"]).summary()
+        parts.append(f"![Throughput of mixed traffic, as a ratio to Redis]({CHART})")
         parts.append(table(["Mean (worst)", *labels], rows))
     return "\n\n".join([*parts, Overview(result).summary()])
 

@@ -150,7 +150,7 @@ def test_the_readme_gets_means_and_worst_cases_of_three_rounds(result, tmp_path)
     text = readme.read_text()
     assert "| Throughput, emulated | 1 | 2.00 (2.00) | 4.00 (2.00) | 2.00 (0.50) |" in text
     assert "emulated | 1 | 0.50 (0.50) | 0.25 (0.50) | 0.50 (2.00) |" in text
-    assert "`SET`/s, s | 1.4 (2.0) | 2.8 (4.0) | 5.7 (8.0) | 2.8 (8.0) |" in text
+    assert "`SET`/s, s | 1.4 (2.0) | 2.8 (4.0) | 5.7 (8.0) | 2.8 (8.0) |" in page.read_text()
     assert "one shard** | 1.00 (1.00) | 2.00 (1.00) | 2.00 (1.00) | 1.00 (0.25)" in page.read_text()
     chart = ElementTree.parse(tmp_path / publish.CHART).getroot()
     assert {"a", "b & c", "Default"} <= set(chart.itertext())

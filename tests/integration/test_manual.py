@@ -22,6 +22,7 @@ from urllib.request import urlopen
 
 import pytest
 import redis
+from redis.crc import key_slot
 
 from tests.support import tracebacks
 from tests.support.patience import LIMIT_SECONDS, SCALE, until
@@ -148,6 +149,12 @@ def test_the_readmes_make_serve_starts_a_server_and_its_dashboard(tmp_path):
             tracebacks.watch(log)
             until(lambda: "Dashboard available" in log.read_text(), what=log.read_text)
             until(lambda: "Ready to accept" in log.read_text(), what=log.read_text)
+            assert len({key_slot(key) * 4 // 16384 for key in (b"todo", b"done")}) == 2
+            for command, shown in steps("../README.md", {}):
+                words = shlex.split(command)[1:]
+                reply = client.execute_command(*words)
+                printed = f'"{reply.decode()}"' if words[0] == "LMOVE" else f"(integer) {reply}"
+                assert f"{printed}\n" == shown
             assert client.mset({"a": 1, "b": 2})
             assert client.mget("a", "b") == [b"1", b"2"]
             with urlopen(f"http://127.0.0.1:{dashboard}/", timeout=SECONDS_MAX) as page:
