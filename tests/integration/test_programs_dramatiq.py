@@ -17,15 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.integration.programs.processes import WORK_SECONDS, Worker, running
-from tests.integration.test_growing import state
+from tests.integration.programs.reshaping import split_and_merge
 from tests.support.durable import ours, started
-from tests.support.patience import attempts, until
-from tests.support.replicas import call
-from tests.support.shardctl import shardctl
+from tests.support.patience import attempts
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 ACTORS = "tests.integration.programs.dramatiq_actors"
-RUNS_PER_STEP = 300
 DELAY_MS = 200
 
 
@@ -60,20 +57,6 @@ def producing(actors):
             producer.result()
 
 
-def split(server, how):
-    if how == "operator":
-        done = shardctl(server, "shards", "add", 3)
-        assert done.returncode == 0, done
-    else:  # as `shards auto` does it
-        assert call(server, "DEBUG", "RESHAPE", 2) == b"+OK\r\n"
-    await_shards(server, 4 if how == "operator" else 2)
-
-
-def await_shards(server, count):
-    with server.client(WORK_SECONDS) as client:
-        until(lambda: (now := state(client))["shards"] == count and not now["changing"])
-
-
 @pytest.mark.parametrize(
     ("how", "rules", "aof"),
     [
@@ -92,10 +75,6 @@ def test_retried_and_scheduled_jobs_run_once_through_a_split(
     def runs():
         return record.read_text().splitlines()
 
-    def await_more_runs():
-        goal = len(runs()) + RUNS_PER_STEP
-        until(lambda: len(runs()) >= goal, WORK_SECONDS, "the workers have stopped")
-
     options = "--key-group", rules, "--appendonly", aof
     with started(ours(tmp_path, *options, shards=int(how == "operator"))) as server:
         monkeypatch.setenv("PROGRAM_PORT", str(server.port))
@@ -104,12 +83,7 @@ def test_retried_and_scheduled_jobs_run_once_through_a_split(
         worker = Worker(server, "dramatiq", ACTORS, "--processes", "2", "--threads", "4")
         with running(worker), contextlib.closing(actors.broker.client) as client:
             with producing(actors) as expected:
-                await_more_runs()
-                split(server, how)
-                await_more_runs()
-                assert call(server, "CONFIG", "SET", "shards", 1) == b"+OK\r\n"
-                await_shards(server, 1)
-                await_more_runs()
+                split_and_merge(server, how, runs)
 
             def leftovers():
                 keys = {key.decode() for key in client.keys("*")}

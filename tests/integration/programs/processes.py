@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tests.support.servers import ROOT, Server
@@ -20,12 +20,18 @@ END_SECONDS = 20.0
 class Worker:
     """A task queue's worker process, whose output is captured for failure reports."""
 
-    def __init__(self, server: Server, *words: str, exit_seconds: float = 0) -> None:
+    def __init__(
+        self,
+        server: Server,
+        *words: str,
+        exit_seconds: float = 0,
+        program: Sequence[str] = (sys.executable, "-m"),
+    ) -> None:
         self.exit_seconds = exit_seconds
         with tempfile.NamedTemporaryFile(prefix="program-", suffix=".log", delete=False) as log:
             self.log = Path(log.name)
             self.process = subprocess.Popen(
-                [sys.executable, "-m", *words],
+                [*program, *words],
                 cwd=ROOT,
                 env={
                     **os.environ,
