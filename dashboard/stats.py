@@ -20,7 +20,7 @@ from shardctl.common.status import (
     parse_info,
     status_from,
 )
-from shardctl.diagnosis.checks.shard_skew import is_resizing, skews
+from shardctl.diagnosis.checks.shard_skew import is_uneven_on_purpose, skews
 
 SECTIONS: Final = (
     *("server", "clients", "memory", "persistence", "stats", "replication", "cpu"),
@@ -183,7 +183,7 @@ def shown(
         },
         "shards": shards,
         "shape": status.shape,
-        "skew": {} if is_resizing(status) else skews(shards),
+        "skew": {} if is_uneven_on_purpose(status) else skews(shards),
         "workers": [
             {**_process(worker), "clients": worker["connections"]} for worker in status.workers
         ],

@@ -118,6 +118,8 @@ class Configurator:
                 has_learned = await self.placement.prepare(count)
             if has_learned:  # keys have changed their slots
                 await self._admit(pairs, local, in_exec)
+            if count:
+                await self.resizer.favor(count, await self.placement.busy_slots(count))
             await self._apply(pairs, local, in_exec, keeps_users)
         except SetError as error:
             if has_learned:

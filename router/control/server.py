@@ -210,7 +210,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
         Rebalancing(config, supervisor, server.moves).run(),
         server.reshaper.run(),
         Following(config, supervisor, replication, *shape).run(),
-        Driver(config, server.meter, *shape).run(),
+        Driver(config, server.meter, server.placement, *shape).run(),
     )
 
 

@@ -55,6 +55,10 @@ ALWAYS = {
         "shape_stuck": "1 if a merge has recently failed or had to wait.",
         "shape_failure": "Why a resize was abandoned. Empty once another has finished.",
         "shape_hold_seconds": "How long the last merge or failed trial still delays a split.",
+        "shape_busy_slots": (
+            "The number of [busy slots](../sizing.md#busy-slots) that the placement is made for."
+        ),
+        "shape_corrections": "How often `shards auto` has placed the slots anew.",
         "shape_ticks": "How often the policy has run.",
         "shardN": (
             "One shard. `epoch` changes at each restart, `connections` are those on its shard "

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from cluster.balance import Plan, make_plan
 from shardctl.common import render
@@ -33,6 +34,10 @@ SAMPLED_SECONDS: Final = 3.0
 TOO_OLD: Final = "ERR this server cannot measure its slots' memory. Upgrade it, or balance by keys"
 SHARDIS_ONLY: Final = ("memory", "operations")
 NOISE_SIGMAS: Final = 3
+PLACED_BY_LOAD: Final = (
+    "Nothing to do: the slots are uneven so that a busy one has its shard's time. To spread the "
+    "keys evenly anyway, pass --by keys"
+)
 
 Verdict = dict[str, Any]
 """The reply to SHARDIS MOVE DRYRUN. It is empty if the server was not asked, or would not say."""
@@ -160,6 +165,8 @@ def summary(
     """Say what the plan needs, or why it has no moves. The dashboard shows this too."""
     if verdict.get("refusal"):
         return f"This plan cannot run: {verdict['refusal']}"
+    if verdict.get("placed_by_load"):
+        return PLACED_BY_LOAD
     if verdict:
         names = "memory_needed", "memory_available", "disk_needed"
         needed, free, disk = (f"{math.ceil(verdict[name] / (1 << 20))} MB" for name in names)
@@ -318,6 +325,9 @@ def rebalance(
         if not dry_run:
             await_queued(client)  # they would invalidate the plan
         plan, verdict = take_plan(client, by, weights, threshold)
+        is_plain = click.get_current_context().get_parameter_source("by") is ParameterSource.DEFAULT
+        if is_plain and not weights and take_status(client).shape.get("busy_slots"):
+            plan.moves, verdict = [], {"placed_by_load": True}
         if not approved(plan, verdict):
             return
         found = run(client, _wanted(plan), pace(max_rate, pipeline), quiet=as_json)

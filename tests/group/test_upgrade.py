@@ -1,7 +1,8 @@
 """Tests upgrading a Sentinel group from releases 0.3.0, 0.4.0 and 0.6.0 while clients write to it.
 
 After an upgrade from 0.3.0, min-sync-replicas is turned on. The releases are built from the git
-history, unless SHARDIS_GROUP_RELEASE (0.3.0), SHARDIS_GROUP_RELEASE_0_4 or _0_6 names a built tree.
+history, unless SHARDIS_GROUP_RELEASE (0.3.0), SHARDIS_GROUP_RELEASE_0_4, _0_6 or _0_7 names a
+built tree.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from tests.integration.test_upgrade_from_release import build
 
 pytestmark = [pytest.mark.distributed, pytest.mark.slow]
 RELEASE = "a2248a83"
+RECENT = {"0_6": "572bbd0a", "0_7": "2e062fa36"}
 
 
 @pytest.fixture(scope="module")
@@ -31,10 +33,10 @@ def released_0_4(tmp_path_factory):
     return Path(built) if built else build("e6da64d3", tmp_path_factory.mktemp("released"))
 
 
-@pytest.fixture(scope="module")
-def released_0_6(tmp_path_factory):
-    built = os.environ.get("SHARDIS_GROUP_RELEASE_0_6")
-    return Path(built) if built else build("572bbd0a", tmp_path_factory.mktemp("released"))
+@pytest.fixture(scope="module", params=RECENT)
+def recent(request, tmp_path_factory):
+    built = os.environ.get(f"SHARDIS_GROUP_RELEASE_{request.param}")
+    return Path(built) if built else build(RECENT[request.param], tmp_path_factory.mktemp("tree"))
 
 
 def restart(run, machine):
@@ -126,8 +128,8 @@ def test_a_group_of_0_4_keeps_its_guarantee_and_gets_one_id(tmp_path, released_0
 @pytest.mark.parametrize(
     ("upgrade", "order"), [(restart, (0, 1, 2)), (upgrade_live, (2, 1, 0))], ids=["restart", "live"]
 )
-def test_a_group_of_0_6_keeps_its_guarantee_and_its_id(tmp_path, released_0_6, upgrade, order):
-    with trial(tmp_path, tree=released_0_6) as run:
+def test_a_recent_group_keeps_its_guarantee_and_its_id(tmp_path, recent, upgrade, order):
+    with trial(tmp_path, tree=recent) as run:
         group_id = run.primary.info()["group_id"]
         for count, machine in enumerate(run.group.machines[at] for at in order):
             run.note(f"upgrade {machine}, with primary {run.primary}")

@@ -115,7 +115,9 @@ def flags(command: click.Command, path: str) -> Iterator[str]:
 def test_released_commands_directives_and_flags_exist(archive: str, shardis: Shardis) -> None:
     with shardis.client() as client:
         commands = parse(client.call("COMMAND", "LIST")).value
-        directives = parse(client.call("CONFIG", "GET", "*")).value[::2]
+        # A wildcard leaves out these secrets.
+        patterns = "*", "dashboard-password", "sentinel-auth-pass"
+        directives = parse(client.call("CONFIG", "GET", *patterns)).value[::2]
     offered = {
         *(f"command {name.value.decode()}" for name in commands),
         *(f"directive {name.value.decode()}" for name in directives),

@@ -20,7 +20,13 @@ from tests.support.servers import ROOT, Configuration, Shardis, free_port
 from tests.support.shardctl import as_json
 
 pytestmark = pytest.mark.slow
-RELEASES = {"0.2.0": "ba646343", "0.4.0": "e6da64d3", "0.5.0": "a2d881f3", "0.6.0": "572bbd0a"}
+RELEASES = {
+    "0.2.0": "ba646343",
+    "0.4.0": "e6da64d3",
+    "0.5.0": "a2d881f3",
+    "0.6.0": "572bbd0a",
+    "0.7.0": "2e062fa36",
+}
 SERVER = """#!{python}
 import os, sys
 sys.path.insert(0, {tree!r})

@@ -1,6 +1,7 @@
 """Runs `shards auto`: measures the load, and applies the scaling policy's decisions.
 
-A decision can change the shard count or the key groups (implied hash tags by key prefix).
+A decision can change the shard count, the placement of the slots, or the key groups (implied hash
+tags by key prefix).
 """
 
 from __future__ import annotations
@@ -15,10 +16,12 @@ from protocol.slots import active_groups
 from router.common.log import logger
 from router.config import Config
 from router.control.shape.meter import Meter
+from router.control.shape.placement import Placement
 from router.control.shape.reshaper import Reshaper
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from router.shape.advisor import Advisor
-from router.shape.load import Machine
+from router.shape.correction import Correction
+from router.shape.load import Load, Machine
 from router.shape.policy import Advice
 from router.shape.trial import History
 
@@ -37,10 +40,17 @@ class Driver:
     """Feeds load measurements to the `shards auto` policy, and acts on its advice."""
 
     def __init__(
-        self, config: Config, meter: Meter, reshaper: Reshaper, regrouping: Regrouping
+        self,
+        config: Config,
+        meter: Meter,
+        placement: Placement,
+        reshaper: Reshaper,
+        regrouping: Regrouping,
     ) -> None:
         self._config = config
         self._meter = meter
+        self._placement = placement
+        self._correction = Correction()
         self._reshaper = reshaper
         self._regrouping = regrouping
         self._advisor = Advisor(self._machine(), History())
@@ -73,6 +83,7 @@ class Driver:
         advisor, reshaper = self._advisor, self._reshaper
         if (load := await self._meter.load()) is None:
             return
+        times = self._meter.shard_times
         advisor.machine, advisor.history = self._machine(), History.parse(reshaper.history)
         sample, now = None, time.time()
         if advisor.wants_sample(load, now):
@@ -94,14 +105,38 @@ class Driver:
             reshaper.explain(advice.reason, advice.outlook)
             await reshaper.remember(advisor.history.text())
             await asyncio.sleep(max(excess_seconds, 0) * REST_FACTOR)
+            if not advisor.history.is_on_trial(load.shards):
+                await self._correct(load, times)
             return
-        if await self._regroup(advice) and reshaper.obstacle() is None:
+        self._correction.abandon()
+        is_ready = await self._regroup(advice)
+        busy = await self._placement.busy_slots(advice.shards, TICK_MS / 1000) if is_ready else ()
+        if is_ready and reshaper.obstacle() is None:
             earlier = reshaper.history
             advisor.begin_resize(advice.shards, now)
             await reshaper.remember(advisor.history.text())
-            await reshaper.resize(advice.shards, advice.reason)
+            await reshaper.resize(advice.shards, advice.reason, busy)
             if reshaper.shards == load.shards and not reshaper.target:  # it was refused
                 await reshaper.remember(earlier)
+        self._meter.reset()
+
+    async def _correct(self, load: Load, times: list[float]) -> None:
+        """Place the slots anew if one shard is the limit, and undo that if it does harm."""
+        correction, reshaper, now = self._correction, self._reshaper, time.monotonic()
+        busy = correction.observe(self._machine(), load, times, now)
+        reason = "the last placement served fewer commands"
+        if busy is None:
+            if not correction.is_due:
+                return
+            busy = await self._placement.busy_slots(load.shards, TICK_MS / 1000)
+            if not correction.begin(busy, reshaper.busy, now):
+                return
+            reason = "one shard was saturated while another was idle"
+        is_free = reshaper.obstacle() is None and reshaper.shards == load.shards
+        if is_free and await reshaper.resize(load.shards, reason, busy):
+            reshaper.decisions["corrections"] += 1
+        else:
+            correction.abandon()
         self._meter.reset()
 
     async def _regroup(self, advice: Advice) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -10,16 +11,19 @@ from typing import Any, Final
 
 from actors.ipc.messages import SampleBytes, TakeSample
 from protocol.commands import CommandTable, F
-from protocol.slots import active_groups
+from protocol.slots import active_groups, key_slot
 from router.common.key_templates import Template, predicts, template_of
 from router.control.supervisor.supervisor import Supervisor
+from router.shape.busy_slots import Busy, find_busy
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.learning import needs_weighing
 from router.shape.load import Load
+from router.shape.policy import LIGHT_PERCENT
 from router.shape.traffic import Kind, Request, Sample
 from shards.series_tables.links import appends_need_plan
 
 STORED_KEYS: Final = 256
+GLANCE_SECONDS: Final = 0.1
 JITTER: Final = 0.1
 WEIGHED_SECONDS: Final = 300.0
 """How long `shards auto` reuses a walk over all keys."""
@@ -42,6 +46,7 @@ class Meter:
         self._weighed: Sequence[tuple[bytes, int]] = ()
         self._weighed_until = 0.0
         self._overhead_us = 0.0  # the shards' time per command outside its handler
+        self.shard_times: list[float] = []  # each shard's part of the last load's `shard_time`
 
     async def load(self) -> Load | None:
         """Return the server's command rates and CPU use since the last call.
@@ -53,16 +58,18 @@ class Meter:
         shards, workers = list(supervisor.shards), list(supervisor.workers)
         before, self._activity = self._activity, page.total("commands")
         if self._is_idle and before == self._activity:  # don't wake an idle server's processes
-            self._read_at = time.monotonic()
+            self._read_at, self.shard_times = time.monotonic(), []
             return Load(len(shards))
         answers = await supervisor.ask([*shards, *workers], {"op": "load"}, patient=False)
         totals = []
         if None not in answers:
             totals = _sums(answers[: len(shards)]) + _sums(answers[len(shards) :])
+            totals += [seconds for _, _, seconds, *_ in answers[: len(shards)]]
         rates = self._rates(totals, [child.pid for child in (*shards, *workers)])
         if not rates:
             self._is_idle = False
             return None
+        rates, self.shard_times = rates[: -len(shards)], rates[-len(shards) :]
         commands, work_us, shard_time, own_commands, own_work_us, *of_workers = rates
         of_workers.append(sum(page.worker_connections()))
         load = Load(
@@ -102,6 +109,32 @@ class Meter:
             return None
         data_bytes = self._supervisor.plan.page.total("used_memory")
         return Sample(self._requests(answer["requests"]), answer["stored"], data_bytes)
+
+    async def busy_slots(self, seconds: float) -> Busy:
+        """Sample all shards for `seconds`, and return the slots that take much of their time.
+
+        A light load has none, and neither has a server whose processes do not all answer.
+        """
+        supervisor, shards = self._supervisor, list(self._supervisor.shards)
+        message: TakeSample = {"op": "sample", "keys": 0, "tick": seconds}
+
+        async def is_busy_for(duration: float) -> bool:
+            self.reset()
+            await self.load()
+            await asyncio.sleep(duration)
+            load = await self.load()
+            return load is not None and 100 * max(self.shard_times, default=0) >= LIGHT_PERCENT
+
+        if not await is_busy_for(min(GLANCE_SECONDS, seconds)):
+            return ()
+        await supervisor.ask(shards, message, patient=False)
+        if not await is_busy_for(seconds):
+            return ()
+        times, answers = self.shard_times, await supervisor.ask(shards, message, patient=False)
+        if None in answers or len(times) != len(answers):
+            return ()
+        requests = (self._requests(answer["requests"]) for answer in answers)
+        return find_busy(zip(times, requests, strict=True), key_slot)
 
     async def weigh(self, sample: Sample, *, may_reuse: bool) -> Sample:
         """Add keys that were drawn by their size, if those could matter. O(keys)"""

@@ -1,4 +1,4 @@
-"""Learns key groups from the live traffic before an operator splits a server's only shard.
+"""Samples the live traffic before an operator's split, for its key groups and its busy slots.
 
 Once there are several shards, new rules need a restart. The operator's count and rules always
 stand, so a split that would slow the traffic down only gets a warning.
@@ -17,6 +17,7 @@ from router.control.shape.meter import Meter
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 from router.shape.advisor import thinned
+from router.shape.busy_slots import Busy
 from router.shape.policy import forecast_split, split_warning
 from router.shape.traffic import Request, Sample
 
@@ -52,6 +53,14 @@ class Placement:
         if self.warning:
             logger.warning("%d shards may be slower than one: %s", count, self.warning)
         return active_groups() != before
+
+    async def busy_slots(self, count: int, seconds: float = 2 * TICK_SECONDS) -> Busy:
+        """Return the slots that a resize to `count` shards should plan around."""
+        config = self._config
+        # A cluster's slots follow its nodes, and auto-rebalance would even them out again.
+        if count == 1 or config["cluster-enabled"] or config["auto-rebalance"] != "no":
+            return ()
+        return () if config["replicaof"] else await self._meter.busy_slots(seconds)
 
     async def _sample(self) -> Sample | None:
         requests: list[Request] = []

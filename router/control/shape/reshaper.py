@@ -30,6 +30,7 @@ from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import ResizeError, Resizer
 from router.control.topology.slot_migration.mover import SlotMover
+from router.shape.busy_slots import Busy
 from router.shape.policy import MERGE_OUTLOOK, split_outlook
 from router.shape.trial import History
 
@@ -44,7 +45,7 @@ FORCED_SECONDS: Final = 60.0
 """How long `shards auto` keeps a shard count that DEBUG RESHAPE has set."""
 FORCED: Final = "forced by DEBUG RESHAPE"
 TURN_ON: Final = "CONFIG SET shards auto lets the server choose"
-DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed")
+DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed", "corrections")
 
 
 @dataclass(eq=False, repr=False)
@@ -83,6 +84,11 @@ class Reshaper:
     @property
     def shards(self) -> int:
         return len(self._supervisor.shards)
+
+    @property
+    def busy(self) -> Busy:
+        """The slots around which the others are placed."""
+        return self._resizer.placement.busy
 
     @property
     def history(self) -> str:
@@ -132,8 +138,8 @@ class Reshaper:
         """
         self._reason, self._outlook = reason, outlook
 
-    async def resize(self, count: int, reason: str) -> bool:
-        """Resize to `count` shards, and return True once all slots have moved.
+    async def resize(self, count: int, reason: str, busy: Busy = ()) -> bool:
+        """Resize to `count` shards around the `busy` slots, and return True once all have moved.
 
         `reason` is shown in the log and INFO. Return False if the resize could not start or finish;
         `obstacle()` then says why. Unless the resize is forced, check `obstacle()` first too,
@@ -144,7 +150,7 @@ class Reshaper:
         problem = self.hindrance()
         self._is_resizing = True
         try:
-            if problem := problem or await self._refusal(count):
+            if problem := problem or await self._refusal(count, busy):
                 await self._postpone("postponed", count, problem)
             elif problem := await self._resize(count, reason):
                 await self._postpone("failed", count, problem)
@@ -171,11 +177,12 @@ class Reshaper:
         """The shard count of an unfinished resize, or 0."""
         return self._mode.record.target if self._mode.record else 0
 
-    async def _refusal(self, count: int) -> str | None:
+    async def _refusal(self, count: int, busy: Busy) -> str | None:
         try:
             await self._resizer.admit(count)
         except ResizeError as error:
             return str(error)
+        await self._resizer.favor(count, busy)
         return self._obstacles.emergency()  # measuring takes a while
 
     async def _resize(self, count: int, reason: str) -> str:
@@ -269,6 +276,7 @@ class Reshaper:
         This runs until it is cancelled.
         """
         logger.info("%s (%s): %s. %s", _shards(self.shards), self._mode.current, *self.texts())
+        await self._resizer.placement.restore(self.shards)
         was_replica = False
         while True:
             await asyncio.sleep(CHECK_SECONDS)
@@ -320,6 +328,8 @@ class Reshaper:
         `shard`. The last two are impossible inside a transaction (`in_exec`), and raise ResizeError
         there.
         """
+        if not in_exec:  # a transaction must not wait for the disk
+            await self._resizer.placement.change(self.shards, ())
         if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
             return
         self._moves.require_movable(slots)
@@ -399,6 +409,7 @@ class Reshaper:
             "failure": self._failure if self.active else "",
             "hold_seconds": self.hold_seconds if self.active else 0,
             "ticks": self.ticks,
+            "busy_slots": sum(len(unit.slots) for unit in self.busy),
             "obstacle": obstacle,
             **{name: self.decisions[name] for name in DECISIONS},
         }

@@ -10,7 +10,7 @@ from shardctl.common.render import number
 from shardctl.diagnosis.checks import worker_skew
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk
 from shardctl.diagnosis.checks.reading import Reading, Source
-from shardctl.diagnosis.checks.shard_skew import SKEW_MIN, is_resizing, skews
+from shardctl.diagnosis.checks.shard_skew import SKEW_MIN, is_uneven_on_purpose, skews
 
 SLOW_SECONDS: Final = 86400
 """Slow log entries older than this are ignored."""
@@ -48,7 +48,7 @@ def skew(reading: Reading) -> Iterator[Finding]:
         {"ops": one["ops_per_second"], "memory": one["used_memory"], "keys": one["keys"]}
         for one in reading.status.shards
     ]
-    if is_resizing(reading.status) or not (found := skews(shards)):
+    if is_uneven_on_purpose(reading.status) or not (found := skews(shards)):
         return
     name, worst = max(found.items(), key=lambda item: item[1]["ratio"])
     level, data = SKEW.level(worst["ratio"]), found.get("memory")
@@ -111,7 +111,7 @@ def split(reading: Reading) -> Iterator[Finding]:
 def rebalance(reading: Reading) -> Iterator[Finding]:
     """A shard lacks its share of the slots and keys, as after an interrupted resize"""
     status = reading.status
-    if is_resizing(status) or status.shape.get("mode") not in ("auto", "fixed"):
+    if is_uneven_on_purpose(status) or status.shape.get("mode") not in ("auto", "fixed"):
         return
     least, share = min(status.shards, key=lambda one: one["slots"]), SHARE_MIN / len(status.shards)
     if least["slots"] < share * status.owned and least["keys"] < share * status.keys:

@@ -35,3 +35,8 @@ def is_resizing(status: Status) -> bool:
     Meanwhile, the dashboard does not report imbalance (skew) between the shards.
     """
     return bool(status.shape.get("resizing"))
+
+
+def is_uneven_on_purpose(status: Status) -> bool:
+    """Return whether a resize is running, or has placed the slots by their load."""
+    return is_resizing(status) or bool(status.shape.get("busy_slots"))

@@ -14,6 +14,7 @@ To remove a shard:
 
 Before either, `Resizer.admit` refuses a plan that does not fit (../slot_migration/limits.py).
 A slot that would stall its shard stays where it is, so that shard cannot be removed.
+The plan spreads the slots evenly, unless `Resizer.favor` has named busy ones.
 
 A crash at any step is safe, because a shard has no keys when it enters or leaves the map.
 
@@ -54,12 +55,14 @@ from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.ownership import Step
+from router.control.topology.resizing.load_placement import LoadPlacement
 from router.control.topology.retry import Again, MoveError, Refused
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from router.control.topology.slot_migration.limits import Moves
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import PauseBudget
+from router.shape.busy_slots import Busy, is_worthwhile, plan_around
 
 LOOK_SECONDS: Final = 0.05
 """How often to check whether the slot moves have finished."""
@@ -99,6 +102,8 @@ class Resizer:
         self._jobs: list[Job] = []
         self._chosen: list[int] = []  # shards chosen for removal, instead of the last
         self._pinned: set[int] = set()  # slots that `admit` chose to leave where they are
+        self._busy: Busy = ()  # what `favor` has accepted for the next resize
+        self.placement = LoadPlacement(self._config)
         self._wanted = 0
         self._error = ""
         self._budget: PauseBudget | None = None  # only an automatic resize has one
@@ -187,31 +192,52 @@ class Resizer:
     async def admit(self, count: int) -> None:
         """Raise ResizeError unless a resize to `count` shards fits. Changes nothing. O(keys)"""
         try:
-            verdict = await self._moves.assess(await self._plan(count, set()), count)
-            if pinned := set(verdict.immovable):
-                verdict = await self._moves.assess(await self._plan(count, pinned), count)
-            # With little to spare, a bulky slot that just fits might never be able to move back.
-            if verdict.bulky and 2 * verdict.memory_needed > verdict.memory_available:
-                staying = pinned.union(verdict.bulky)
-                lighter = await self._moves.assess(await self._plan(count, staying), count)
-                if not lighter.refusal:
-                    verdict, pinned = lighter, staying
+            refusal, pinned = await self._fit(count, ())
         except MoveError as error:
             raise ResizeError(str(error)) from None
-        if verdict.refusal:
-            self._moves.problem = verdict.refusal
-            raise ResizeError(verdict.refusal)
-        self._pinned = pinned
+        if refusal:
+            self._moves.problem = refusal
+            raise ResizeError(refusal)
+        self._pinned, self._busy = pinned, ()
+
+    async def favor(self, count: int, busy: Busy) -> bool:
+        """After `admit`, plan around the `busy` slots instead, if that pays and fits too."""
+        if not is_worthwhile(busy, count):
+            return False
+        try:
+            refusal, pinned = await self._fit(count, busy)
+        except MoveError as error:
+            refusal = str(error)
+        if refusal:
+            logger.info("The slots cannot be placed by their load: %s", refusal)
+            return False
+        self._pinned, self._busy = pinned, busy
+        return True
+
+    async def _fit(self, count: int, busy: Busy) -> tuple[str, set[int]]:
+        """Return why a plan does not fit or "", and the slots that it leaves. Raises MoveError."""
+        verdict = await self._moves.assess(await self._plan(count, set(), busy), count)
+        if pinned := set(verdict.immovable):
+            verdict = await self._moves.assess(await self._plan(count, pinned, busy), count)
+        # With little to spare, a bulky slot that just fits might never be able to move back.
+        if verdict.bulky and 2 * verdict.memory_needed > verdict.memory_available:
+            staying = pinned.union(verdict.bulky)
+            lighter = await self._moves.assess(await self._plan(count, staying, busy), count)
+            if not lighter.refusal:
+                return "", staying
+        return verdict.refusal, pinned
 
     async def growth(self, count: int) -> int:
         """Return how much used_memory would grow with `count` shards. Raises MoveError. O(keys)"""
         return (await self._moves.assess(await self._plan(count, set()), count)).maxmemory_needed
 
-    async def _plan(self, count: int, pinned: set[int]) -> Moves:
+    async def _plan(self, count: int, pinned: set[int], busy: Busy = ()) -> Moves:
         loads = mixed_loads(await self._moves.keys())
         weights = [float(one < count) for one in range(max(len(self._supervisor.shards), count))]
         striped = is_cluster_node(self._config.values)
         pinned = {slot for slot in pinned if self._moves.owners[slot] < count}
+        if busy:
+            return plan_around(busy, self._moves.owners, loads, count, len(weights), pinned)
         plan = make_plan(self._moves.owners, loads, weights, striped=striped, pinned=pinned)
         return [(slots, to) for slots, _, to in plan.moves]
 
@@ -231,6 +257,7 @@ class Resizer:
             shard.leaving = shard.index >= count
         self._budget = PauseBudget() if is_automatic else None
         await self._add_shards(count)
+        await self.placement.change(count, self._busy)
         # SCHED_BATCH lengthens pauses, so turn it off before slots move, but on only afterwards.
         if count < len(shards):
             follow_process_count(self._config, self._supervisor)
@@ -366,6 +393,8 @@ class Resizer:
         except (MoveError, OSError) as error:
             self._error = self._moves.problem = str(error)
             logger.warning("Resharding stopped at %d shards: %s", len(shards), error)
+        if self._error:
+            await self.placement.change(len(shards), ())
         if self._error and not self._ended.is_set():  # a new resize may have chosen shards
             self._chosen.clear()
         for shard in shards:
@@ -387,7 +416,7 @@ class Resizer:
 
         Return True if all slots are now on those shards. Raises ResizeCancelled, MoveError.
         """
-        moves = await self._plan(count, self._pinned)
+        moves = await self._plan(count, self._pinned, self._busy)
         await self._rest(0)
         self._jobs = [self._moves.begin(slots, to) for slots, to in moves]
         for job in self._jobs:
