@@ -4,14 +4,12 @@ from collections.abc import Callable
 from typing import Protocol, final
 
 from replication.history import History
-from replication.primary.memory import CopyMemory
 from replication.primary.request import SyncRequest
 from replication.status import ReplicaState, ReplicaStatus, SyncStats
 from sessions.net.poller import Poller
 
 class _Owner(Protocol):
     history: History
-    memory: CopyMemory
     stats: SyncStats
     on_ack: Callable[[Replica], None]
     def attach(self, replica: Replica) -> None: ...
