@@ -11,16 +11,14 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from actors.ipc.pressure import PRESSURE, Holder, Level
+from replication.history import History
 from replication.primary.connection import Replica
-from replication.primary.full_sync import NO_MEMORY
+from replication.primary.full_sync import NO_MEMORY, FullSync
 from replication.spill import Spill, SpillDisk
 from replication.stream.source import Stream
-
-if TYPE_CHECKING:
-    from replication.primary.replicas import Replicas
 
 TAIL_BYTES: Final = 4 << 20
 """The newest part of the stream stays in memory, so a replica that keeps up needs no disk."""
@@ -28,6 +26,21 @@ SPARE_BYTES: Final = 1 << 20
 MERGER_STALL_SECONDS: Final = 10.0
 """Dropping the merger's writes costs every replica a full sync, so a slow shard gets longer."""
 NO_DISK: Final = "too little disk space is left for its output"
+
+
+class Owner(Protocol):
+    """What `CopyMemory` needs of `Replicas`."""
+
+    history: History
+    all: tuple[Replica, ...]
+    confirmed_offset: Callable[[], int | None]
+
+    @property
+    def syncs(self) -> list[FullSync]: ...
+    @property
+    def backlog_size(self) -> int: ...
+    def trim(self) -> None: ...
+    def drop_for(self, shortage: str, replica: Replica) -> None: ...
 
 
 class Holding(NamedTuple):
@@ -40,7 +53,7 @@ class Holding(NamedTuple):
 class CopyMemory:
     """Spills, reports and drops the output of `replicas`."""
 
-    def __init__(self, replicas: Replicas, stream: Stream, disk: SpillDisk) -> None:
+    def __init__(self, replicas: Owner, stream: Stream, disk: SpillDisk) -> None:
         self._replicas = replicas
         self._history = replicas.history
         self._stream = stream
