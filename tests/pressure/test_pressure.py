@@ -26,7 +26,7 @@ from tests.pressure.scene import LIMIT_BYTES, MIB, Limited, Scene
 from tests.support.memory_peak import MemoryPeak
 from tests.support.servers import Oracle, Server
 
-SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "1,2").split(",")]
+SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20").split(",")]
 LONG_SECONDS = float(os.environ.get("SHARDIS_PRESSURE_SECONDS", 1800))
 LOAD_SECONDS = 8.0
 RETURN_SECONDS = 20.0
