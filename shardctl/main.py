@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
 import click
 
+from protocol.client.redaction import without_user_info
 from protocol.version import SHARDIS_VERSION
 from shardctl.assess.command import assess
 from shardctl.backup.command import backup, restore
@@ -34,7 +39,28 @@ from shardctl.storage.recover import recover
 from shardctl.undo.command import undo
 
 
-@click.group(context_settings={"help_option_names": ["--help"]})
+@contextlib.contextmanager
+def _redacting() -> Iterator[None]:
+    try:
+        yield
+    except click.ClickException as error:
+        error.message = without_user_info(error.message)
+        raise
+
+
+class Commands(click.Group):
+    """Keeps the password of a misplaced URL out of every error, including Click's own."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _redacting():
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        with _redacting():
+            return super().invoke(ctx)
+
+
+@click.group(cls=Commands, context_settings={"help_option_names": ["--help"]})
 @click.version_option(SHARDIS_VERSION, prog_name="shardctl")
 @with_connection
 def main() -> None:

@@ -11,8 +11,6 @@ one cache line to choose from. A shard that restarts empties its table and chang
 from libc.stdint cimport int32_t, int64_t, uint64_t
 
 from actors.ipc.delegations cimport shared_load, shared_store, swap_if
-from actors.ipc.page cimport WORKERS_MAX
-from actors.ipc.rounds cimport Rounds
 
 cdef enum:
     HOLD_LINES = 512
@@ -28,11 +26,6 @@ cdef packed struct Posting:
     int64_t id
     int64_t generation
     int32_t cell                # -1: the line was full, so only the shard can lift it
-
-
-cdef inline HoldTable *hold_table(Rounds rounds, int shard) noexcept:
-    """The tables follow the outboxes."""
-    return <HoldTable *>(rounds.outboxes + <size_t>WORKERS_MAX) + shard
 
 
 cdef inline int32_t first_cell(uint64_t id) noexcept:

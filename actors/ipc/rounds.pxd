@@ -17,6 +17,7 @@ concern it. The same mapping holds the counters that order pub/sub messages
 
 from libc.stdint cimport int64_t, uint32_t
 
+from actors.ipc.hold_board cimport HoldTable
 from actors.ipc.page cimport SHARDS_MAX, WORKERS_MAX, atomic_load
 
 cdef enum:
@@ -90,3 +91,8 @@ cdef inline int64_t *addressed_at(Rounds rounds, int shard, int64_t worker) noex
 cdef inline bint may_have_round(Rounds rounds, int shard, int worker, int64_t after) noexcept nogil:
     """False: the worker's next round for this shard will follow every position taken so far."""
     return atomic_load(addressed_at(rounds, shard, worker)) > after
+
+
+cdef inline HoldTable *hold_table(Rounds rounds, int shard) noexcept:
+    """The tables follow the outboxes."""
+    return <HoldTable *>(rounds.outboxes + <size_t>WORKERS_MAX) + shard

@@ -12,6 +12,7 @@ import msgpack
 
 from actors.ipc.messages import ChangeUsers
 from actors.system.disk_queue import CONFIG_DISK
+from protocol.client.redaction import REDACTED
 from protocol.commands import CommandTable
 from protocol.settings.words import bytes_of, text_of
 from protocol.table import NativeTable
@@ -225,6 +226,8 @@ class Acl:
                 user = self._rules().changed(self.rules.new_user(name), words)
             except RuleError as error:
                 rule = error.rule.decode(errors="replace")
+                if not rule.startswith(tuple("+-~%&(")):  # it may be a password without its ">"
+                    rule = REDACTED
                 raise UsersError(
                     f"Error loading ACL rule '{rule}' for the user named "
                     f"'{name.decode(errors='replace')}': {error.reason.decode()}"

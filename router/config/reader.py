@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
-from protocol.client.redaction import REDACTED
+from protocol.client.redaction import REDACTED, without_user_info
 from protocol.settings.words import split_words, text_of
 from protocol.version import REDIS_VERSION
 from router.config.kinds import ValueRefused
@@ -119,7 +119,8 @@ def read_lines(
                 is_option = depth == 0 and number > file_lines
                 in_options = in_options if errors else is_option
                 place = option_place(line) if is_option else f"{FILE_PLACE} {number}"
-                errors.append(f"{place}\n>>> '{without_secrets(line)}'\n{error}{origin}")
+                reason = without_user_info(str(error))
+                errors.append(f"{place}\n>>> '{without_secrets(line)}'\n{reason}{origin}")
         try:
             if not errors:
                 finish()
@@ -155,7 +156,7 @@ def read_lines(
 def without_secrets(line: str) -> str:
     """Return a config line, which may be malformed, as an error message may quote it."""
     found = BEFORE_SECRET.match(line)
-    return f"{line[: found.end()]} {REDACTED}" if found else line
+    return f"{line[: found.end()]} {REDACTED}" if found else without_user_info(line)
 
 
 def suggestion(name: str, known: Collection[str]) -> str:

@@ -7,9 +7,9 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint32_t
 from libc.string cimport memcpy, memset
 
-from actors.ipc.hold_board cimport Posting, hold_table, is_lifted
+from actors.ipc.hold_board cimport Posting, is_lifted
 from actors.ipc.page cimport SHARDS_MAX, atomic_load
-from actors.ipc.rounds cimport Rounds
+from actors.ipc.rounds cimport Rounds, hold_table
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport FORWARD_KNOWN, ForwardEntry
 

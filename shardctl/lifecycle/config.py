@@ -53,7 +53,8 @@ def config_set(target: Target, as_json: bool, pairs: tuple[str, ...]) -> None:
     dash, put "--" before the first name.
     """
     if len(pairs) % 2:
-        raise click.UsageError(f"{pairs[-1]} has no value")
+        name = re.split(r"[=\s]", pairs[-1])[0]  # the rest may be a password
+        raise click.UsageError(f"{name} has no value")
     with Client(target) as client:
         client.call("CONFIG", "SET", *pairs)
     if as_json:

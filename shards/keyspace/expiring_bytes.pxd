@@ -1,8 +1,8 @@
 """Measures how much memory the keys with a TTL take, by walking them a few at a time.
 
 Keeping that sum would cost every write something, and a sample misses a few large keys. A walk is
-exact as of its start. Whatever the shard has gained since then counts as expiring, so the result
-errs only upwards, and only until the next walk ends.
+exact as of its start. Until the next one ends, its result is scaled by the number of keys with a
+TTL, and can grow by no more than the shard has.
 """
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
@@ -10,17 +10,16 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from shards.keyspace.store cimport Store
 
 cdef struct ExpiringBytes:          # all zero at first
-    uint64_t expiring               # these two are from the last complete walk
+    uint64_t expiring               # these three are from the last complete walk
     uint64_t lasting
+    uint64_t keys                   # with a TTL
     # the current walk
     bint is_walking
     uint32_t database, slot
-    uint64_t cursor, found
+    uint64_t cursor, found, found_keys
     uint64_t total                  # all the shard's bytes when it began
 
 # Continue the walk for about `keys` keys, or begin one. `total` is the bytes of all keys now.
 cdef void walk_expiring(ExpiringBytes *walk, Store *store, uint64_t total, int64_t keys) noexcept
-
-
-cdef inline uint64_t expiring_bytes(const ExpiringBytes *walk, uint64_t total) noexcept:
-    return min(max(walk.expiring, total - min(walk.lasting, total)), total)
+# Estimate the bytes of the keys with a TTL. O(databases)
+cdef uint64_t expiring_bytes(const ExpiringBytes *walk, const Store *store, uint64_t total) noexcept

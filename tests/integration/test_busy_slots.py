@@ -11,7 +11,7 @@ from tests.support.shardctl import as_json, shardctl
 
 KEYS = 3000
 KNOBS = "shape-tick-ms=200,shape-saturated-percent=1,shape-light-percent=1"
-JOB = "for i = 1, 20000 do end return redis.call('incr', KEYS[1])"
+JOB = "for i = 1, 4000 do end return redis.call('incr', KEYS[1])"
 
 
 @contextlib.contextmanager
@@ -52,7 +52,7 @@ def test_an_operators_split_isolates_the_queue_until_they_ask_otherwise(own_serv
     server = filled(own_server, monkeypatch, 1)
     with traffic(server):
         assert shardctl(server, "shards", "add", 2).returncode == 0
-    assert (shape_of(server)["busy_slots"], fewest_slots(server) < SLOTS / 6) == (1, True)
+    assert (shape_of(server)["busy_slots"], fewest_slots(server) < SLOTS / 6) == (1, True), server.log()
     restart(server, shards=3)
     assert "Nothing to do" in shardctl(server, "rebalance", "--yes").stdout
     names = {one.get("name") for one in as_json(server, "doctor")["findings"]}

@@ -294,6 +294,26 @@ def test_an_invalid_config_line_is_quoted_without_its_password(fleet, shardis, t
     assert_clean(output)
 
 
+@pytest.mark.parametrize(
+    "line",
+    [f"user app on {MARKER}", f"user app on #{MARKER}", f"replicaof redis://:{MARKER}@127.0.0.1"],
+)
+def test_a_password_in_the_wrong_form_stays_out_of_the_log(fleet, line):
+    server = fleet.add("shardis", line)
+    until(lambda: server.ended)
+    assert "(redacted)" in logs(server)
+    assert_clean(logs(server))
+
+
+def test_a_usage_error_leaves_out_a_misplaced_password():
+    url = f"redis://:{MARKER}@127.0.0.1:1"
+    for words in ("status", url), ("assess", url), (url,), ("-p", url, "status"):
+        done = tool(*words)
+        assert (done.exit_code, "(redacted)@" in done.output) == (2, True)
+        assert_clean(done.output)
+    assert "Error: masterauth has no value" in tool("config", "set", f"masterauth={MARKER}").output
+
+
 @pytest.mark.parametrize("fault", ["endpoint", "token", "location"])
 def test_errors_of_s3_leave_out_the_credentials(monkeypatch, fault):
     use_s3_endpoint(monkeypatch, port := free_port())

@@ -205,3 +205,17 @@ def test_every_shard_knows_how_much_the_others_can_evict(small, large):
         return all(large * MIB <= one < (large + 1) * MIB for one in evictable)
 
     until(is_known)
+
+
+@pytest.mark.parametrize("expire_ms", [-1, START_MS * 2], ids=["lasting", "expiring"])
+def test_another_shards_new_keys_are_room_only_if_they_expire(expire_ms):
+    shards = Shards(2, b"volatile-lru", 16 * MIB)
+    for number in range(5000):
+        shards.write(1, b"session:%d" % number, VALUE, START_MS * 2)
+    assert not shards.limits[1].can_fit(32 * MIB)  # which measures all of them
+    for number in range(7000):
+        shards.write(1, b"new:%d" % number, VALUE, expire_ms)
+    for limit in reversed(shards.limits):
+        limit.room()
+    assert shards.limits[0].can_fit(6 * MIB)
+    assert shards.limits[0].can_fit(13 * MIB) == (expire_ms > 0)

@@ -10,9 +10,9 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
 from actors.ipc.contention cimport awaited_cell
-from actors.ipc.hold_board cimport hold_table, lift_hold
+from actors.ipc.hold_board cimport lift_hold
 from actors.ipc.page cimport atomic_load
-from actors.ipc.rounds cimport may_have_round
+from actors.ipc.rounds cimport hold_table, may_have_round
 from persistence.commit.journal cimport Entry
 from protocol.buffer cimport buffer_free, buffer_reserve
 from protocol.bundles cimport BUNDLE_COMMIT, BUNDLE_RELEASE, BundleHeader

@@ -13,9 +13,9 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr, memset
 
-from actors.ipc.hold_board cimport hold_table, lift_hold
+from actors.ipc.hold_board cimport lift_hold
 from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
-from actors.ipc.rounds cimport Rounds
+from actors.ipc.rounds cimport Rounds, hold_table
 from persistence.aof.log cimport PARTICIPANTS_MAX, PARTICIPANT_BITS
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.bundles cimport BundleHeader, SharedCommand

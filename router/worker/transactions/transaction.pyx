@@ -10,7 +10,8 @@ from libc.stdint cimport int32_t, uint16_t, uint32_t
 from libc.stdlib cimport strtoll
 from libc.string cimport memchr
 
-from actors.ipc.hold_board cimport hold_table, lift_hold
+from actors.ipc.hold_board cimport lift_hold
+from actors.ipc.rounds cimport hold_table
 from persistence.commit.journal cimport Journal
 from protocol.envelope cimport (
     RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,

@@ -25,8 +25,8 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.contention cimport Contention, contention_in
 from actors.ipc.mailbox cimport Link
-from actors.ipc.hold_board cimport hold_table, reset_holds
-from actors.ipc.rounds cimport Rounds
+from actors.ipc.hold_board cimport reset_holds
+from actors.ipc.rounds cimport Rounds, hold_table
 from actors.ipc.unread cimport UnreadInput
 from protocol.bundles cimport is_bundle
 from protocol.envelope cimport (

@@ -262,8 +262,7 @@ cdef class Runner:
     def may_allocate(self, size):
         """Whether maxmemory lets the running command add so many bytes. A replayed one may."""
         cdef MemoryLimit limit = self.memory_limit
-        return not (self.guards & GUARD_MEMORY and limit.maximum) or (
-            size <= limit.room_after_eviction())
+        return not (self.guards & GUARD_MEMORY and limit.maximum) or limit.can_fit(size)
 
     # -- slots
 

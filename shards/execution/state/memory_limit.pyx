@@ -20,7 +20,7 @@ from protocol.slots cimport SLOTS
 from shards.keyspace.eviction cimport (
     EVICTED_KEY, EVICTED_LOCKED, EVICTED_NONE, EVICTED_OUTRANKED, Evicted, Evictor,
 )
-from shards.keyspace.expiring_bytes cimport expiring_bytes, walk_expiring
+from shards.keyspace.expiring_bytes cimport ExpiringBytes, expiring_bytes, walk_expiring
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport Database
 
@@ -32,6 +32,7 @@ cdef enum:
     KEYS_PER_CHECK = 16         # evicted between two checks of the clock and the other shards
     WALKED_KEYS_PER_MS = 40     # keys with a TTL that the timer measures: about 0.3 % of a CPU
     WALKED_KEYS_MAX = 4096      # at once
+    CHECKED_KEYS_MAX = 1 << 18  # for one allocation that must evict: about 25 ms
     FEW_KEYS = 64               # so many are measured whenever the usage is published
 
 # How far a shard's turnover may run ahead of the others', within and beyond the slack.
@@ -80,14 +81,14 @@ cdef inline uint64_t data_bytes(MemoryLimit limit) noexcept:
 
 
 cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
-    """An upper bound. Search indexes are taken to shrink in proportion to the keys."""
+    """An estimate. Search indexes are taken to shrink in proportion to the keys."""
     cdef uint64_t total = data_bytes(limit), keys = total
     if not limit.evictor.evictable_keys():
         return 0
     if limit.evictor.caches != NULL:
         keys = min(limit.evictor.database_bytes(), total)
     if limit.evictor.expiring:
-        keys = min(expiring_bytes(&limit.expiring, total), keys)
+        keys = min(expiring_bytes(&limit.expiring, limit.store, total), keys)
     if keys == total:
         return counted(limit)
     cdef double share = <double>keys / max(total, <uint64_t>1)
@@ -102,15 +103,40 @@ cdef void measure_expiring(MemoryLimit limit, uint64_t keys) noexcept:
         walk_expiring(&limit.expiring, limit.store, data_bytes(limit), <int64_t>keys + 1)
 
 
+cdef bint finds_expiring(MemoryLimit limit, int64_t wanted) noexcept:
+    """Walk until keys with a TTL add up to `wanted` bytes. A complete walk renews the estimate."""
+    cdef ExpiringBytes walk
+    walk.is_walking = False
+    if not limit.evictor.expiring or limit.evictor.caches != NULL:
+        return False
+    for _ in range(CHECKED_KEYS_MAX // FEW_KEYS):
+        walk_expiring(&walk, limit.store, data_bytes(limit), FEW_KEYS)
+        if not walk.is_walking:
+            limit.expiring = walk
+        if <int64_t>walk.found >= wanted:
+            return True
+        if not walk.is_walking or walk.found_keys >= CHECKED_KEYS_MAX:
+            break
+    return False
+
+
+cdef int64_t room_now(MemoryLimit limit) noexcept:
+    if limit.transit_depth:         # `excess` omits what the running transaction has allocated
+        return -excess(limit) - limit.transit - max(keyspace_bytes(limit) - limit.transit_base, 0)
+    return -excess(limit)
+
+
 cdef void keep_measuring(MemoryLimit limit) noexcept:
     cdef int64_t now = clock_ns(CLOCK_MONOTONIC)
     cdef int64_t keys = (now - limit.walked_ns) // 1_000_000 * <int64_t>WALKED_KEYS_PER_MS
+    # Loading and slot moves show only in the size.
+    cdef uint64_t changes = ((limit.store.changes + limit.store.expired) << 32) + data_bytes(limit)
     if not (limit.evictor.expiring and keys):
         return
     if not limit.expiring.is_walking:
-        if limit.walked_changes == limit.store.changes + limit.store.expired:
+        if limit.walked_changes == changes:
             return
-        limit.walked_changes = limit.store.changes + limit.store.expired
+        limit.walked_changes = changes
     limit.walked_ns = now
     walk_expiring(
         &limit.expiring, limit.store, data_bytes(limit), min(keys, <int64_t>WALKED_KEYS_MAX))
@@ -447,12 +473,17 @@ cdef class MemoryLimit:
         return bool(self.unfinished)
 
     def room_after_eviction(self):
-        """An upper bound on the bytes that eviction can make fit. May be negative."""
+        """An estimate of the bytes that eviction can make fit. May be negative."""
         measure_expiring(self, WALKED_KEYS_MAX)
-        cdef int64_t room = <int64_t>(self.peers.evictable + evictable_bytes(self)) - excess(self)
-        if self.transit_depth:      # `excess` omits what the running transaction has allocated
-            room -= self.transit + max(keyspace_bytes(self) - self.transit_base, 0)
-        return room
+        return room_now(self) + <int64_t>(self.peers.evictable + evictable_bytes(self))
+
+    def can_fit(self, size):
+        """Whether eviction can make room for `size` bytes. O(keys that it would evict)
+
+        This shard's part is measured now. For the other shards', their estimates have to do.
+        """
+        return (size <= room_now(self) or finds_expiring(self, min(size, 1 << 62) - room_now(self))
+                or size <= self.room_after_eviction())
 
     @property
     def cached_bytes(self):

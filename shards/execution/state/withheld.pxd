@@ -2,8 +2,9 @@
 
 A shard commits its part before it knows that the others have logged theirs. Until then, recovery or
 a failover can still erase the transaction, so no subscriber may hear of it. Its messages travel at
-once, but inside a *hold*, which their receivers open only when it is lifted (sessions/push/ordering).
-A receiver without a message order, such as the cluster bus, gets them at the release instead.
+once, but inside a *hold*, which their receivers open only when it is lifted (see
+sessions/push/ordering). A receiver without a message order, such as the cluster bus, gets them at
+the release instead.
 
     begin ... end       around the commit of this shard's part
     release             with the transaction's locks

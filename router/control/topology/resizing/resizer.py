@@ -212,6 +212,8 @@ class Resizer:
             logger.info("The slots cannot be placed by their load: %s", refusal)
             return False
         self._pinned, self._busy = pinned, busy
+        share = 100 * sum(unit.share for unit in busy)
+        logger.info("Placing the slots by load: the busiest take %.0f%% of the CPU time", share)
         return True
 
     async def _fit(self, count: int, busy: Busy) -> tuple[str, set[int]]:

@@ -39,6 +39,7 @@ class BuildLimit:
             and needed
             and limit.room() < needed
             and limit.room_after_eviction() < needed
+            and not limit.can_fit(int(needed))  # costlier, so it only confirms the estimate
         ) or self._fills_container(size)
 
     def _fills_container(self, size: int) -> bool:

@@ -26,7 +26,9 @@ STACK = {
 
 
 def server(replies):
-    return Mock(optional=lambda *words: replies.get(" ".join(words)), info=dict)
+    return Mock(
+        optional=lambda *words: replies.get(" ".join(words)), info=dict, optional_info=lambda _: {}
+    )
 
 
 def target(**changed):
@@ -68,3 +70,19 @@ def test_options_that_cannot_be_read_or_copied_are_risks():
 )
 def test_values_are_compared_by_meaning(name, one, other, is_same):
     assert (meaning(name, one) == meaning(name, other)) == is_same
+
+
+@pytest.mark.parametrize("is_source_automatic", [False, True])
+def test_cache_settings_are_copied_but_no_number_overrides_an_automatic_limit(is_source_automatic):
+    source = server({"CONFIG GET maxmemory": ["maxmemory", "1000"]})
+    source.info = lambda: {
+        "maxmemory_auto": str(int(is_source_automatic)),
+        "eviction_policy": "allkeys-density",
+        "cache_databases": "1 2",
+    }
+    ours = target(maxmemory_auto="no" if is_source_automatic else "yes")
+    ours.optional_info = lambda _: {"maxmemory_auto": str(int(not is_source_automatic))}
+    assert settings.differences([source], ours) == {
+        "cache-databases": ("allkeys-density 1 2", ""),
+        **({"maxmemory-auto": ("yes", "no")} if is_source_automatic else {}),
+    }
