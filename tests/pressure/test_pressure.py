@@ -23,6 +23,7 @@ import pytest
 
 from tests.pressure.holders import HOLDERS, MAY_STALL, Holder, replica
 from tests.pressure.scene import LIMIT_BYTES, MIB, Limited, Scene
+from tests.support import processes
 from tests.support.memory_peak import MemoryPeak
 from tests.support.servers import Oracle, Server
 
@@ -80,6 +81,10 @@ class Outcome:
     dropped: list[str]  # healthy holders
 
 
+def describe(process: processes.Process) -> str:
+    return f"{process.name}: {processes.memory_bytes([process.pid], 'Pss') // MIB} MB"
+
+
 def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> Outcome:
     scene, dropped = Scene(server), []
     with MemoryPeak(server.pid) as memory:
@@ -103,6 +108,8 @@ def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> O
             allowed = before + PROCESS_BYTES * len(server.pids()) + KEPT_BYTES_MAX
             excess = memory.current_bytes() - allowed
             if excess <= 0 or time.monotonic() > deadline:
+                if excess > 0 and return_seconds:
+                    print(*map(describe, filter(None, map(processes.process, server.pids()))))
                 return Outcome(memory.peak_bytes(), excess, scene.refusals, dropped)
             time.sleep(0.2)
 
