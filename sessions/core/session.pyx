@@ -37,12 +37,13 @@ from sessions.core.state cimport (
     ATTENTION_ASKED, ATTENTION_ASKING, ATTENTION_AUTH, ATTENTION_CACHING, ATTENTION_CLIENT,
     ATTENTION_FEED, ATTENTION_MULTI, ATTENTION_PAUSE_WRITE, ATTENTION_SKIP, ATTENTION_SKIP_NEXT,
     ATTENTION_SUBSCRIBED, HOLD, SHORT_INPUT_BYTES_MAX, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED,
-    STATE_CLOSING, STATE_PAUSED, STATE_THROTTLED, STATE_UNREAD, STATE_WAITS, TAKEN,
-    TRACKING_CACHING, WAITING_INPUT_BYTES_MAX, Subscribed,
+    STATE_CLOSING, STATE_PAUSED, STATE_SHARD_FULL, STATE_THROTTLED, STATE_UNREAD, STATE_WAITS,
+    TAKEN, TRACKING_CACHING, WAITING_INPUT_BYTES_MAX, Subscribed,
 )
 
 cdef enum:
     LOGGED_INPUT_BYTES_MAX = 64
+    CONGESTED_INPUT_BYTES_MAX = 65536   # read ahead for a full shard, which all its clients await
     WEIGHED_BYTES_MIN = 65536       # of input: a client with more is weighed before it is served
 
 cdef bytes EXEC_REFUSED = b"EXECABORT Transaction discarded because of: %b"
@@ -268,7 +269,9 @@ cdef class Session(ClientPushes):
         return not self.input_ended and not (
             self.state & STATE_WAITS and not self.state & STATE_UNREAD
             and input_size(&self.input) > <size_t>(
-                SHORT_INPUT_BYTES_MAX if is_short(self.rules) else WAITING_INPUT_BYTES_MAX)
+                <int>SHORT_INPUT_BYTES_MAX if is_short(self.rules)
+                else <int>CONGESTED_INPUT_BYTES_MAX if self.state & STATE_SHARD_FULL
+                else <int>WAITING_INPUT_BYTES_MAX)
         )
 
     cdef size_t first_subscribe(self, const char *data, size_t n) noexcept:

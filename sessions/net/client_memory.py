@@ -42,6 +42,7 @@ class ClientMemory:
         self._flush = flush
         self._progress: dict[Session, tuple[int | None, float]] = {}  # and since when
         self._least_held = 0  # since this process last asked for a reading
+        self._unchecked = 0  # bytes of traffic since the last check
         self._check_due_at = 0.0
         self._is_scheduled = False
         self._trimmed_at = time.monotonic()
@@ -61,7 +62,9 @@ class ClientMemory:
         self._has_grown = True
         self.on_reading()
         level = PRESSURE.poll()
-        is_due = level == Level.DROP or (level and time.monotonic() >= self._check_due_at)
+        self._unchecked += STEP_BYTES
+        is_near = level or 4 * self._unchecked > PRESSURE.room_until(Level.GIVE_BACK)
+        is_due = level == Level.DROP or (is_near and time.monotonic() >= self._check_due_at)
         if is_due and not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._check_soon)  # not now: a client is being served
@@ -85,7 +88,8 @@ class ClientMemory:
         held = sum(sizes.values())
         level = PRESSURE.report(Holder.CLIENTS, held, sum(stalled.values()))
         self._least_held = min(self._least_held, held)
-        if level >= Level.GIVE_BACK and held - self._least_held > UNMEASURED_GROWTH_BYTES_MAX:
+        room, self._unchecked = PRESSURE.room_until(Level.GIVE_BACK), 0
+        if held - self._least_held > max(UNMEASURED_GROWTH_BYTES_MAX, room // 4):
             level, self._least_held = PRESSURE.read(), held
         if self.trims and (self._has_grown or before.keys() - sizes.keys()):
             self._has_grown = True

@@ -58,6 +58,8 @@ class Monitors:
         if self.dispatcher is not None:
             self.dispatcher.set_feed(on)
         self.feed.on = on
+        if not on:
+            self.feed.discard()
 
     async def begin(self, session: Session, ask: Callable[[], Awaitable[bytes]]) -> bytes:
         """Run a client's MONITOR command, and return the raw reply.

@@ -245,6 +245,12 @@ cdef class Feed:
             buffer_free(&self.lines)
         return lines, until_ns, overrun
 
+    def discard(self):
+        """Free the lines that nobody is going to take."""
+        self.retract()
+        buffer_free(&self.lines)
+        self.settled = 0
+        self.told = self.overrun = False
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(bytes)"""

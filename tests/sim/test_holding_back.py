@@ -194,6 +194,15 @@ def test_a_monitor_that_stays_behind_keeps_only_what_it_has_not_read():
     assert max(figures["rbs"], figures["tot-mem"] - figures["omem"]) < 100_000
 
 
+def test_the_unfetched_lines_go_with_the_last_monitor():
+    world = start()
+    monitors = world.workers[0].host.monitors
+    monitors.set_on(True)
+    stall(world, ("SET", A, PAGE))
+    monitors.set_on(False)
+    assert monitors.feed.take()[0] == b""
+
+
 @pytest.mark.parametrize("deaths", [0, 4])
 def test_every_client_gets_what_the_model_says_as_the_pressure_comes_and_goes(deaths):
     options = Options(unread_bytes_max=400, clients=10, deaths=deaths, hang_ups=3)

@@ -20,6 +20,7 @@ class Process:
         self.board = Mock(stall_seconds=3, free_bytes=0, limit_bytes=0, level=Level.HOLD_BACK)
         self.board.report.return_value = self.board.read.return_value = Level.HOLD_BACK
         self.board.claim_drop.return_value = None
+        self.board.room_until.return_value = 0
         self.sessions = [Mock(id=number) for number in range(4)]
         self.holders = Mock()
         self.now = 0
