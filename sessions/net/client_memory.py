@@ -23,7 +23,7 @@ HOLDER_BYTES_MIN: Final = 32 << 10
 CHECK_SHARE_MAX: Final = 0.1
 """The share of the time that checks may take while buffers grow, short of the last level."""
 UNMEASURED_GROWTH_BYTES_MAX: Final = 2 * STEP_BYTES
-"""Under pressure, buffers may grow by this much before the free memory is read again."""
+"""Before clients are held back, buffers may grow by this much between two readings."""
 STALLED_LEAD_SHARE: Final = 8
 STALLED_LEAD_BYTES_MAX: Final = 32 << 20
 TRIM_SECONDS: Final = 10.0
@@ -89,7 +89,8 @@ class ClientMemory:
         level = PRESSURE.report(Holder.CLIENTS, held, sum(stalled.values()))
         self._least_held = min(self._least_held, held)
         room, self._unchecked = PRESSURE.room_until(Level.GIVE_BACK), 0
-        if held - self._least_held > max(UNMEASURED_GROWTH_BYTES_MAX, room // 4):
+        step = STEP_BYTES // 2 if level >= Level.HOLD_BACK else UNMEASURED_GROWTH_BYTES_MAX
+        if held - self._least_held > max(step, room // 4):
             level, self._least_held = PRESSURE.read(), held
         if self.trims and (self._has_grown or before.keys() - sizes.keys()):
             self._has_grown = True
