@@ -52,7 +52,9 @@ def test_an_operators_split_isolates_the_queue_until_they_ask_otherwise(own_serv
     server = filled(own_server, monkeypatch, 1)
     with traffic(server):
         assert shardctl(server, "shards", "add", 2).returncode == 0
-    assert (shape_of(server)["busy_slots"], fewest_slots(server) < SLOTS / 6) == (1, True), server.log()
+    assert (shape_of(server)["busy_slots"], fewest_slots(server) < SLOTS / 6) == (1, True), (
+        server.log()
+    )
     restart(server, shards=3)
     assert "Nothing to do" in shardctl(server, "rebalance", "--yes").stdout
     names = {one.get("name") for one in as_json(server, "doctor")["findings"]}

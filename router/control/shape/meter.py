@@ -117,23 +117,24 @@ class Meter:
         """
         supervisor, shards = self._supervisor, list(self._supervisor.shards)
         message: TakeSample = {"op": "sample", "keys": 0, "tick": seconds}
+        meter = Meter(supervisor, self._table)  # the driver may read or reset this one meanwhile
 
         async def is_busy_for(duration: float) -> bool:
-            self.reset()
-            await self.load()
+            meter.reset()
+            await meter.load()
             await asyncio.sleep(duration)
-            load = await self.load()
-            return load is not None and 100 * max(self.shard_times, default=0) >= LIGHT_PERCENT
+            load = await meter.load()
+            return load is not None and 100 * max(meter.shard_times, default=0) >= LIGHT_PERCENT
 
         if not await is_busy_for(min(GLANCE_SECONDS, seconds)):
             return ()
         await supervisor.ask(shards, message, patient=False)
         if not await is_busy_for(seconds):
             return ()
-        times, answers = self.shard_times, await supervisor.ask(shards, message, patient=False)
+        times, answers = meter.shard_times, await supervisor.ask(shards, message, patient=False)
         if None in answers or len(times) != len(answers):
             return ()
-        requests = (self._requests(answer["requests"]) for answer in answers)
+        requests = (meter._requests(answer["requests"]) for answer in answers)
         return find_busy(zip(times, requests, strict=True), key_slot)
 
     async def weigh(self, sample: Sample, *, may_reuse: bool) -> Sample:

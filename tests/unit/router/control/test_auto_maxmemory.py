@@ -24,12 +24,12 @@ def follow(monkeypatch, readings, *, may_split=False, file=None):
     monkeypatch.setattr(auto_memory, "default_shards", lambda: 4)
     fanout = MagicMock(broadcast=AsyncMock())
 
-    async def sleep(_):
+    async def advance(_):
         del pending[0]
         if not pending:
             raise TimeoutError
 
-    monkeypatch.setattr(auto_maxmemory, "asyncio", MagicMock(sleep=sleep))
+    monkeypatch.setattr(auto_maxmemory, "asyncio", MagicMock(sleep=advance))
     with pytest.raises(TimeoutError):
         asyncio.run(AutoMaxmemory(config, Scheduler(), fanout, lambda: may_split).run())
     return config, [call.args[0]["changes"]["maxmemory"] for call in fanout.broadcast.mock_calls]

@@ -102,7 +102,7 @@ def with_sessions():
     """More keys with a TTL than are ever measured in passing, and an up-to-date estimate."""
     shard = new_shard()
     for number in range(5000):
-        ask(shard, "SETEX", number, 1000, "x")
+        ask(shard, "SETEX", f"{{brief}}{number}", 1000, "x")
     assert limited(9, b"volatile-lru", shard).call("CF.RESERVE", "k", 99_000_000)[:4] == b"-OOM"
     return shard
 
@@ -111,7 +111,7 @@ def test_a_sketch_is_no_room_for_the_next_one():
     shard = with_sessions()
     replies = [shard.call("CMS.INITBYDIM", key, 500_000, 2)[:4] for key in "abc"]
     assert replies == [b"+OK\r", b"+OK\r", b"-OOM"]
-    assert shard.call("EXISTS", *range(0, 5000, 50)) == b":100\r\n"
+    assert shard.call("DBSIZE") == b":5002\r\n"
 
 
 def test_keys_are_room_as_soon_as_they_get_a_ttl():
