@@ -200,6 +200,11 @@ class Pressure:
         self.poll()
         return self.state[_FREE] - int(THRESHOLDS[level - 1] * self.state[_UNIT])
 
+    def must_refuse(self, size: int) -> bool:
+        """Whether work that cannot be stopped halfway would pass the server's own limit."""
+        is_close = self._is_started and 2 * size > self.room_until(Level.DROP)
+        return is_close and bool(self.state[_MAY_DROP]) and size > container.read_memory().own_free
+
     def take_peak(self) -> Level:
         """Return the highest level since the last call."""
         peak, self.state[_PEAK_LEVEL] = self.state[_PEAK_LEVEL], self.state[_LEVEL]

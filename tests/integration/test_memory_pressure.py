@@ -127,3 +127,20 @@ def test_an_index_that_does_not_fit_is_built_once_there_is_room(own_server):
         assert memory.peak_bytes() < LIMIT
         client.call("DEL", *names)
         until(lambda: client.call(*search) == b"*1\r\n:4000\r\n")
+
+
+@pytest.mark.parametrize(("aof", "fitting"), [("yes", 400), ("no", 1200)])
+def test_a_cross_shard_block_is_refused_if_its_commit_cannot_fit(own_server, aof, fitting):
+    def block(count):
+        writes = (("SET", f"key:{number}", VALUE) for number in range(count))
+        return client.pipeline([("MULTI",), *writes, ("EXEC",)])[-1]
+
+    server = start(own_server, "--appendonly", aof)
+    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+        if aof == "yes":
+            refusal = block(2000)
+            assert refusal.startswith(b"-EXECABORT")
+            assert refusal.endswith(REFUSED[1:])
+            assert client.call("DBSIZE") == b":0\r\n"
+        assert block(fitting) == b"*%d\r\n" % fitting + OK * fitting
+        assert memory.peak_bytes() < LIMIT

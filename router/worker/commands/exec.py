@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 
 from actors.ipc.pressure import PRESSURE
 from protocol.commands import Command, F, Place, is_reversible
-from protocol.errors import LOADING, OVERSIZE_REPLY, CommandError
+from protocol.errors import CONTAINER_FULL, LOADING, OVERSIZE_REPLY, CommandError
 from protocol.instants import time_reply
 from protocol.knobs import knob
 from protocol.strategies import Local
@@ -37,6 +37,9 @@ RunScript = Callable[[Shards, CallLog, Command, list[bytes]], bytes]
 
 LARGE_BLOCK_BYTES = knob("large-block-bytes", 1 << 20, lowest=16)
 """A larger block keeps only the encoded form of the commands that it has queued."""
+COMMIT_COPIES = 1
+LOGGED_COMMIT_COPIES = 3
+"""How many more times a block is in memory as it commits, without and with an AOF or a replica."""
 
 
 async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript) -> bytes:
@@ -46,14 +49,21 @@ async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript)
     Raises CommandError, ShardLost.
     """
     session = shards.session
-    is_large = session.waiting is not None and session.waiting.command_bytes > LARGE_BLOCK_BYTES
+    size = session.waiting.command_bytes if session.waiting is not None else 0
+    is_large = size > LARGE_BLOCK_BYTES
     queued, watched = session.take_queue()
     try:
         # A watch is lost if its key has changed shards, or its shard has restarted.
         homes = [(key, at) for (db, key), at in watched.items() if db != ALSO and db > COPY]
         if any(shards.of(key) != shard for key, shard in homes):
             return null(session.resp)
-        return await Block(shards, queued, watched, run_script, is_large=is_large).execute()
+        block = Block(shards, queued, watched, run_script, is_large=is_large)
+        coordinator = shards.dispatcher.coordinator
+        is_logged = coordinator.logged or coordinator.replicated
+        needed = size * (LOGGED_COMMIT_COPIES if is_logged else COMMIT_COPIES)
+        if is_large and block.needs_memory and PRESSURE.must_refuse(needed):
+            raise CommandError(ABORTED + CONTAINER_FULL)
+        return await block.execute()
     except ShardAbsent as error:
         raise CommandError(ABORTED + error.message) from error
     finally:
@@ -82,6 +92,7 @@ class Block:
         self._stopped: dict[int, ScriptStopped] = {}  # by position
         by_id = shards.session.table.by_id
         self._commands = commands = [by_id[id] for id in {id for id, _ in queued}]
+        self.needs_memory = any(F.DENYOOM in command.flags for command in commands)
         keys, keyless = declared_keys(shards.services.native_table, queued)
         self.needs = Needs({key: False for _, key in watched} | keys)
         self.needs.shards.update(self._watching)
@@ -148,11 +159,10 @@ class Block:
     def _check_memory(self) -> None:
         """Reject the EXEC if the server is over maxmemory and a queued command is `denyoom`."""
         # Check again, because other writes may have committed while the EXEC waited for its locks.
-        needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:
-            if needs_memory:
+            if self.needs_memory:
                 raise Rejected(ABORTED + PRESSURE.oom_error)
-        elif needs_memory or self._has_scripts:
+        elif self.needs_memory or self._has_scripts:
             # If memory fills up later, restart the EXEC instead of failing halfway.
             self._shards.retry_on_oom()
 
