@@ -5,8 +5,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from protocol.slots import SLOTS
+from tests.support.patience import until
 from tests.support.replicas import call
-from tests.support.shapes import restart, shape_of
+from tests.support.shapes import reshape, restart, shape_of
 from tests.support.shardctl import as_json, shardctl
 
 KEYS = 3000
@@ -70,3 +71,14 @@ def test_a_split_beside_even_traffic_is_even(own_server, monkeypatch):
     with traffic(server, jobs=0):
         assert shardctl(server, "shards", "add", 1).returncode == 0
     assert (shape_of(server)["busy_slots"], fewest_slots(server) > SLOTS / 4) == (0, True)
+
+
+def test_shards_auto_corrects_an_even_split_beside_a_busy_queue(own_server, monkeypatch):
+    server = filled(own_server, monkeypatch, 0)
+    reshape(server, 2)
+    assert call(server, "CONFIG", "SET", "shards", "auto") == b"+OK\r\n"  # ends the forced count
+    with traffic(server):
+        until(lambda: shape_of(server)["busy_slots"] == 1, what=server.log)
+        until(lambda: not shape_of(server)["resizing"], what=server.log)
+    assert "Placing the slots by load" in server.log()
+    assert (shape_of(server)["mode"], shape_of(server)["failed"]) == ("auto", 0)
