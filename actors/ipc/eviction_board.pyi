@@ -1,7 +1,10 @@
 from typing import final
 
+from actors.ipc.page import SharedPage
+
 @final
 class EvictionBoard:
     """Shared memory in which each shard describes the keys that it would evict next."""
 
+    def evictable_bytes(self, page: SharedPage) -> int: ...
     def check(self) -> None: ...

@@ -3,7 +3,10 @@
 cimport cython
 from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 
-from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX
+from actors.ipc.page cimport (
+    LINE_BYTES, MEMORY_EVICTS, PROCESS_MEMORY_STATE, SHARDS_MAX, SharedPage, atomic_load,
+    page_shard, page_shards,
+)
 
 cdef size_t BOARD_BYTES = (<size_t>SHARDS_MAX + 1) * LINE_BYTES
 
@@ -20,6 +23,15 @@ cdef class EvictionBoard:
     def __dealloc__(self):
         if self.base != NULL:
             munmap(self.base, BOARD_BYTES)
+
+    def evictable_bytes(self, SharedPage page not None):
+        """What all shards together have offered. O(shards)"""
+        cdef int shard
+        total = 0
+        for shard in range(page_shards(page)):
+            if atomic_load(page_shard(page, shard) + <int>PROCESS_MEMORY_STATE) == MEMORY_EVICTS:
+                total += board_offer(self, shard).bytes
+        return total
 
     def check(self):
         """Raise AssertionError if an invariant is broken. No shard may be publishing."""

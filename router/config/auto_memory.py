@@ -28,7 +28,8 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
     split evicts nothing.
     """
     shards = max(values["shards"], default_shards() if may_split else 0)
-    counts = values["io-workers"], shards, replication_bytes(values)
+    # A replica evicts nothing, so its value must be the one that applies once it is promoted.
+    counts = values["io-workers"], shards, replication_bytes({**values, "replicaof": None})
     if not (advice := advised_maxmemory(limit, *counts)):
         raise TooLittleMemory(
             f"maxmemory-auto leaves no room for data in {limit >> 20} MB, because the server can "

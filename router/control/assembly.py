@@ -284,8 +284,13 @@ class Assembly(Components):
         self.meter = Meter(self.supervisor, self.program.table)
         self.placement = Placement(self.config, self.supervisor, self.meter, self.regrouping)
         self.users = UserChanges(self.supervisor, self.sharing)
+        page, offers = self.supervisor.plan.page, self.supervisor.plan.eviction_board
         self.auto_maxmemory = AutoMaxmemory(
-            self.config, self.scheduler, self.fanout, lambda: self.reshaper.active
+            self.config,
+            self.scheduler,
+            self.fanout,
+            lambda: self.reshaper.active,
+            lambda: page.total("limited_memory") - offers.evictable_bytes(page),
         )
         self.configurator = Configurator(
             self.config,

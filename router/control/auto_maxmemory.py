@@ -10,23 +10,30 @@ from typing import Any, Final
 from actors.system.container import has_memory_limit, memory_bytes
 from router.config import Config, set_failed
 from router.config.auto_memory import TooLittleMemory, automatic_maxmemory, is_automatic
+from router.config.sizing import AUTO
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.fanout import Fanout
 
 CHECK_SECONDS: Final = 1.0
 CAUSES: Final = frozenset({"maxmemory-auto", "maxmemory", "memory-limit"})
+COUNTS: Final = frozenset({"shards", "io-workers"})
 
 logger = logging.getLogger("shardis")
 
 
 class AutoMaxmemory:
-    """`may_split()` tells whether `shards auto` is on."""
+    """`may_split()` tells whether `shards auto` is on, and `protected()` what cannot be evicted."""
 
     def __init__(
-        self, config: Config, scheduler: Scheduler, fanout: Fanout, may_split: Callable[[], bool]
+        self,
+        config: Config,
+        scheduler: Scheduler,
+        fanout: Fanout,
+        may_split: Callable[[], bool],
+        protected: Callable[[], int] = int,
     ) -> None:
         self._config, self._scheduler, self._fanout = config, scheduler, fanout
-        self._may_split = may_split
+        self._may_split, self._protected = may_split, protected
         self._limit = self._last_reading = memory_bytes()
         self._was_limited = has_memory_limit()
         self._last: int = config["maxmemory"]  # the last usable advice
@@ -34,13 +41,24 @@ class AutoMaxmemory:
 
     def check(self, changes: Mapping[str, Any]) -> None:
         """Raise SetError if a CONFIG SET would leave an automatic `maxmemory` no room for data."""
-        causes = changes.keys() & CAUSES
-        if causes and is_automatic(self._config, changes):
-            limit = changes.get("memory-limit") or memory_bytes()
-            try:
-                automatic_maxmemory(self._config.values, limit, may_split=self._may_split())
-            except TooLittleMemory as error:
-                raise set_failed(min(causes), str(error)) from None
+        causes = changes.keys() & (CAUSES | COUNTS)
+        if not (causes and is_automatic(self._config, changes)):
+            return
+        limit = changes.get("memory-limit") or memory_bytes()
+        counts = {name: changes[name] for name in causes & COUNTS if changes[name] != AUTO}
+        may_split = changes["shards"] == AUTO if "shards" in changes else self._may_split()
+        values = {**self._config.values, **counts}
+        try:
+            wanted = automatic_maxmemory(values, limit, may_split=may_split)
+        except TooLittleMemory as error:
+            raise set_failed(min(causes), str(error)) from None
+        # A lower limit is a fact to follow, but more processes are a choice.
+        if causes & COUNTS and wanted < min(protected := self._protected(), self._last):
+            raise set_failed(
+                min(causes & COUNTS),
+                f"maxmemory-auto would lower maxmemory to {wanted >> 20} MB, but {protected >> 20} "
+                "MB of data cannot be evicted. Provide more memory first",
+            )
 
     def resolve(self, changes: Mapping[str, Any]) -> dict[str, int]:
         """Update `maxmemory` after `changes` were committed. Return it if it had to change."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from shardctl.common.caches import cache_bytes, cache_databases
 from shardctl.migrate.servers import Server
 
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -127,17 +126,12 @@ def _split(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:
 def free_bytes(memory: Mapping[str, str]) -> int | None:
     """Return the bytes left under maxmemory, given the fields of INFO memory.
 
-    The result may be negative. It is None if there is no limit. Cache databases count as free.
+    The result may be negative. It is None if there is no limit.
     """
     limit = int(memory.get("maxmemory", 0))
     used = int(memory.get("used_memory", 0)) - int(memory.get("mem_not_counted_for_evict", 0))
-    return limit - used + cache_bytes(memory) if limit else None
+    return limit - used if limit else None
 
 
 def evictions(servers: Sequence[Server]) -> int:
-    """Count the evicted keys, except on servers that evict only from cache databases."""
-    return sum(
-        int(server.optional_info("stats").get("evicted_keys", 0))
-        for server in servers
-        if not cache_databases(server.optional_info("memory"))
-    )
+    return sum(int(server.optional_info("stats").get("evicted_keys", 0)) for server in servers)

@@ -39,8 +39,8 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
         ours |= target.settings("maxmemory-auto", "cache-databases")
         if source.get("maxmemory_auto") == "1":
             theirs["maxmemory-auto"] = "yes"
-        if caches := source.get("cache_databases"):
-            theirs["cache-databases"] = f"{source['eviction_policy']} {caches}"
+        caches = source.get("cache_databases")
+        theirs["cache-databases"] = f"{source['eviction_policy']} {caches}" if caches else ""
         if "1" in (source.get("maxmemory_auto"), memory["maxmemory_auto"]):
             theirs.pop("maxmemory", None)  # a number would override the container's limit
     if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
@@ -68,7 +68,9 @@ def copy(found: Differences, target: Server) -> dict[str, str]:
 
     Return {directive: error} for those that the target refused.
     """
-    errors = {name: target.refusal("CONFIG", "SET", name, one[0]) for name, one in found.items()}
+    # An evicting maxmemory-policy is refused until cache-databases has been cleared.
+    ordered = sorted(found.items(), key=lambda one: (one[0], one[1][0]) != ("cache-databases", ""))
+    errors = {name: target.refusal("CONFIG", "SET", name, one[0]) for name, one in ordered}
     return {name: error for name, error in errors.items() if error}
 
 

@@ -74,3 +74,22 @@ cdef class Evictor:
     cdef bint _draw(self) noexcept
     cdef void _draw_from(self, uint32_t database) noexcept
     cdef void _offer(self, const Candidate *candidate) noexcept
+
+
+cdef inline uint32_t covered_count(Evictor evictor) noexcept:
+    if not evictor.evicts:
+        return 0
+    return evictor.store.database_count if evictor.caches == NULL else evictor.cache_count
+
+
+cdef inline uint32_t covered(Evictor evictor, uint32_t i) noexcept:
+    """The physical number of one of the databases that the policy covers."""
+    return i if evictor.caches == NULL else evictor.store.physical[evictor.caches[i]]
+
+
+cdef inline bint is_covered(Evictor evictor, uint32_t physical) noexcept:
+    cdef uint32_t i
+    for i in range(evictor.cache_count):
+        if covered(evictor, i) == physical:
+            return True
+    return evictor.caches == NULL

@@ -271,25 +271,6 @@ cdef inline bint holds_receipts(const Entry *entry) noexcept nogil:
     return n >= strlen(prefix) and memcmp(key, prefix, strlen(prefix)) == 0
 
 
-cdef inline uint32_t covered_count(Evictor evictor) noexcept:
-    if not evictor.evicts:
-        return 0
-    return evictor.store.database_count if evictor.caches == NULL else evictor.cache_count
-
-
-cdef inline uint32_t covered(Evictor evictor, uint32_t i) noexcept:
-    """The physical number of one of the databases that the policy covers."""
-    return i if evictor.caches == NULL else evictor.store.physical[evictor.caches[i]]
-
-
-cdef inline bint is_covered(Evictor evictor, uint32_t physical) noexcept:
-    cdef uint32_t i
-    for i in range(evictor.cache_count):
-        if covered(evictor, i) == physical:
-            return True
-    return evictor.caches == NULL
-
-
 cdef uint64_t sparseness(Evictor evictor, const Entry *entry, const Entry *usage) noexcept:
     """The inverse of a key's expected hits per byte: (idle + 1/2) * sqrt(bytes) / (1 + uses)."""
     cdef const Store *store = evictor.store

@@ -1,20 +1,23 @@
 """See expiring_bytes.pxd."""
 
 from protocol.slots cimport SLOTS
+from shards.keyspace.eviction cimport Evictor, covered, covered_count
 from shards.keyspace.fenwick cimport fenwick_next
-from shards.keyspace.store cimport Database, store_entry_footprint
+from shards.keyspace.store cimport Database, Store, store_entry_footprint
 from shards.keyspace.table cimport table_scan
 
 
-cdef void walk_expiring(ExpiringBytes *walk, Store *store, uint64_t total, int64_t keys) noexcept:
+cdef void walk_expiring(ExpiringBytes *walk, Evictor evictor, uint64_t total,
+                        int64_t keys) noexcept:
+    cdef Store *store = evictor.store
     cdef Database *database
     cdef uint32_t slot
     cdef size_t i
     if not walk.is_walking:
         walk.is_walking, walk.total = True, total
         walk.database = walk.slot = walk.cursor = walk.found = walk.found_keys = 0
-    while walk.database < store.database_count:
-        database = store.databases[walk.database]
+    while walk.database < covered_count(evictor):
+        database = store.databases[covered(evictor, walk.database)]
         slot = SLOTS
         if database != NULL and database.expiring_size and walk.slot < SLOTS:
             slot = fenwick_next(database.expiring_tree, walk.slot)
@@ -37,13 +40,8 @@ cdef void walk_expiring(ExpiringBytes *walk, Store *store, uint64_t total, int64
     walk.expiring, walk.lasting = walk.found, walk.total - min(walk.found, walk.total)
 
 
-cdef uint64_t expiring_bytes(const ExpiringBytes *walk, const Store *store,
-                             uint64_t total) noexcept:
-    cdef uint64_t keys = 0, most = min(max(walk.expiring, total - min(walk.lasting, total)), total)
-    cdef const Database *database
-    for database in store.databases[:store.database_count]:
-        if database != NULL:
-            keys += database.expiring_size
+cdef uint64_t expiring_bytes(const ExpiringBytes *walk, uint64_t keys, uint64_t total) noexcept:
+    cdef uint64_t most = min(max(walk.expiring, total - min(walk.lasting, total)), total)
     if walk.keys == 0:
-        return most if keys else 0
+        return most
     return <uint64_t>min(<double>walk.expiring * keys / walk.keys, <double>most)

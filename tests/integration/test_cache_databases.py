@@ -187,3 +187,49 @@ def test_maxmemory_follows_the_limit_and_the_shape_unless_it_is_set(own_server):
         assert client.call("CONFIG", "SET", "maxmemory-auto", "no") == OK
         assert memory(server, "maxmemory") == 0
     assert sizes(server)[0] == 500
+
+
+@pytest.mark.parametrize("policy", ["allkeys-density", "volatile-density"])
+def test_an_index_and_sessions_in_a_protected_database_are_no_cache(own_server, policy):
+    server = own_server(shards=1, workers=1, extra=(*CACHE[:3], f"{policy} 1"))
+    assert write(server, 0, "session", 1000, "EX", 999) | write(server, 1, "page", 500) == {OK}
+    with server.client(60) as client:
+        client.call("FT.CREATE", "words", "PREFIX", 1, "doc", "SCHEMA", "text", "TEXT")
+        texts = (" ".join(f"w{n}x{word}" for word in range(50)) for n in range(500))
+        client.pipeline(("HSET", f"doc{n}", "text", text) for n, text in enumerate(texts))
+        assert write(server, 1, "brief", 100, "EX", 999) == {OK}
+        cached = (600 if policy == "allkeys-density" else 100) * len(VALUE)
+        until(lambda: cached <= memory(server, "mem_cached") < cached * 1.05 + MB / 2)
+        free = 20 * MB - memory(server, "mem_protected")
+        assert client.call("CMS.INITBYDIM", "sketch", (free + MB) // 4, 1).startswith(b"-OOM")
+        assert client.call("CMS.INITBYDIM", "sketch", (free - MB) // 4, 1) == OK
+
+
+def test_more_processes_may_take_room_from_the_cache_but_not_from_protected_data(own_server):
+    options = "--maxmemory-auto", "yes", "--memory-limit", "240mb", *CACHE[2:]
+    server = own_server(shards=1, workers=1, extra=options)
+    assert advised_maxmemory(240 * MB, 1, 2) < 30 * MB < advised_maxmemory(240 * MB, 2, 1)
+    assert write(server, 0, "job", 8000) | write(server, 1, "page", 8000) == {OK}
+    with server.client(60) as client:
+        for change in ("shards", 2), ("io-workers", 4):
+            assert b"MB of data cannot be evicted" in client.call("CONFIG", "SET", *change)
+        assert client.call("CONFIG", "SET", "io-workers", 2) == OK
+        assert client.call("RPUSH", "queue", "job") == b":1\r\n"
+
+
+def test_a_promotion_does_not_change_an_automatic_maxmemory(own_server):
+    options = "--maxmemory-auto", "yes", "--memory-limit", "240mb"
+    server = own_server(
+        shards=1, workers=1, extra=(*options, "--replicaof", f"127.0.0.1 {free_port()}")
+    )
+    assert memory(server, "maxmemory") == advised_maxmemory(240 * MB, 1, 1)
+
+
+def test_a_migration_does_not_finish_into_a_cache_that_would_evict_its_keys(own_server):
+    source = own_server(shards=1, workers=1, extra=("--repl-diskless-sync-delay", "0"))
+    target = own_server(shards=1, workers=1, extra=CACHE)
+    assert write(source, 1, "order", 6000) == {OK}
+    done = shardctl(target, "migrate", "--from", f"127.0.0.1:{source.port}", "--yes")
+    assert done.returncode == 1
+    assert "exceeds the target's maxmemory" in done.stdout + done.stderr
+    assert "cache-databases is '' on the source" in done.stdout + done.stderr

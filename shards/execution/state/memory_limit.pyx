@@ -18,7 +18,7 @@ from actors.ipc.pressure_level cimport level_in
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.slots cimport SLOTS
 from shards.keyspace.eviction cimport (
-    EVICTED_KEY, EVICTED_LOCKED, EVICTED_NONE, EVICTED_OUTRANKED, Evicted, Evictor,
+    EVICTED_KEY, EVICTED_LOCKED, EVICTED_NONE, EVICTED_OUTRANKED, Evicted, Evictor, is_covered,
 )
 from shards.keyspace.expiring_bytes cimport ExpiringBytes, expiring_bytes, walk_expiring
 from shards.keyspace.keyspace cimport Keyspace
@@ -81,14 +81,16 @@ cdef inline uint64_t data_bytes(MemoryLimit limit) noexcept:
 
 
 cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
-    """An estimate. Search indexes are taken to shrink in proportion to the keys."""
+    """An estimate. Search indexes are taken to shrink in proportion to database 0's keys."""
     cdef uint64_t total = data_bytes(limit), keys = total
     if not limit.evictor.evictable_keys():
         return 0
     if limit.evictor.caches != NULL:
         keys = min(limit.evictor.database_bytes(), total)
     if limit.evictor.expiring:
-        keys = min(expiring_bytes(&limit.expiring, limit.store, total), keys)
+        keys = min(expiring_bytes(&limit.expiring, limit.evictor.evictable_keys(), total), keys)
+    if not is_covered(limit.evictor, limit.store.physical[0]):
+        return min(keys, counted(limit))
     if keys == total:
         return counted(limit)
     cdef double share = <double>keys / max(total, <uint64_t>1)
@@ -97,20 +99,19 @@ cdef uint64_t evictable_bytes(MemoryLimit limit) noexcept:
 
 cdef void measure_expiring(MemoryLimit limit, uint64_t keys) noexcept:
     """Measure all keys with a TTL now if there are at most `keys`. O(keys)"""
-    if limit.evictor.expiring and limit.evictor.evictable_keys() <= keys and (
-            limit.evictor.caches == NULL):      # or the walk would cover far more
+    if limit.evictor.expiring and limit.evictor.evictable_keys() <= keys:
         limit.expiring.is_walking = False
-        walk_expiring(&limit.expiring, limit.store, data_bytes(limit), <int64_t>keys + 1)
+        walk_expiring(&limit.expiring, limit.evictor, data_bytes(limit), <int64_t>keys + 1)
 
 
 cdef bint finds_expiring(MemoryLimit limit, int64_t wanted) noexcept:
     """Walk until keys with a TTL add up to `wanted` bytes. A complete walk renews the estimate."""
     cdef ExpiringBytes walk
     walk.is_walking = False
-    if not limit.evictor.expiring or limit.evictor.caches != NULL:
+    if not limit.evictor.expiring:
         return False
     for _ in range(CHECKED_KEYS_MAX // FEW_KEYS):
-        walk_expiring(&walk, limit.store, data_bytes(limit), FEW_KEYS)
+        walk_expiring(&walk, limit.evictor, data_bytes(limit), FEW_KEYS)
         if not walk.is_walking:
             limit.expiring = walk
         if <int64_t>walk.found >= wanted:
@@ -139,7 +140,7 @@ cdef void keep_measuring(MemoryLimit limit) noexcept:
         limit.walked_changes = changes
     limit.walked_ns = now
     walk_expiring(
-        &limit.expiring, limit.store, data_bytes(limit), min(keys, <int64_t>WALKED_KEYS_MAX))
+        &limit.expiring, limit.evictor, data_bytes(limit), min(keys, <int64_t>WALKED_KEYS_MAX))
 
 
 cdef inline double finish(MemoryLimit limit, uint64_t keys) noexcept:
@@ -377,6 +378,7 @@ cdef class MemoryLimit:
         """Apply maxmemory and the directives beside it; `databases` are cache-databases'."""
         self.maximum = min(maximum, <uint64_t>1 << 62)      # keeps `excess` from overflowing
         self.evictor.configure(policy, samples, databases)
+        self.expiring.is_walking, self.walked_changes = False, 0    # the databases may differ
         # Up to 10 linear, up to half a millisecond; then 15 % more for each step (evict.c).
         if tenacity >= 100:
             self.budget_ns = -1
