@@ -51,11 +51,34 @@ groups:
       - alert: ShardisMemoryNearlyFull
         expr: redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
           unless increase(redis_evicted_keys_total[1h]) > 0
+          unless shardis_cache_databases > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: Over 90% of maxmemory is used, and nothing is being evicted.
+      - alert: ShardisProtectedDataNearlyFull
+        expr: shardis_memory_protected_bytes / (redis_memory_max_bytes > 0) > 0.9
+          and shardis_cache_databases > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Data outside the cache databases takes over 90% of maxmemory.
+      - alert: ShardisMemoryPressure
+        expr: shardis_check{check="pressure"} >= 2
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The container or machine is running out of memory. Run shardctl doctor.
+      - alert: ShardisReplicaUndersized
+        expr: shardis_check{check="undersized"} >= 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A replica's maxmemory is too small for its primary's data.
       - alert: ShardisRejectingConnections
         expr: increase(redis_rejected_connections_total[5m]) > 0
         labels:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 STEP_SECONDS: Final = 10
 POINTS_MAX: Final = 360
-MEANS: Final = ("ops", "memory", "clients", "cpu", "received", "sent")
+MEANS: Final = ("ops", "memory", "memory_free", "clients", "cpu", "received", "sent")
 """Stats for which a chart point holds the mean of its samples."""
 HIGHEST: Final = ("p99", "latency")
 """Stats for which a chart point holds the maximum of its samples."""
@@ -54,7 +54,7 @@ class History:
         self._looks += 1
         for name in MEANS:
             mean = point[name] or 0.0
-            point[name] = mean + ((totals[name] or 0) - mean) / self._looks
+            point[name] = mean + ((totals.get(name) or 0) - mean) / self._looks
         for name in HIGHEST:
             if totals.get(name) is not None:
                 point[name] = max(point[name] or 0.0, totals[name])

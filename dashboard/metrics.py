@@ -26,6 +26,7 @@ from prometheus_client.registry import Collector
 from dashboard.alerts import Evidence
 from dashboard.check_metrics import check_metrics
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
+from dashboard.memory_metrics import memory_metrics
 from dashboard.public_errors import public_text
 from dashboard.replication_metrics import replication_metrics
 from dashboard.search_metrics import search_metrics
@@ -277,6 +278,7 @@ class Scrape(Collector):
                 "1 if min-sync-replicas is set, but a failover could still lose writes.",
                 int(guarantee != "active"),
             )
+        yield from memory_metrics(look.info)
         yield from search_metrics(look.info)
         yield from shape_metrics(look)
         yield from self._databases()

@@ -19,6 +19,7 @@ from shardctl.common.status import (
     parse_fields,
     parse_info,
     status_from,
+    with_prefix,
 )
 from shardctl.diagnosis.checks.shard_skew import is_uneven_on_purpose, skews
 
@@ -162,6 +163,7 @@ def shown(
             "memory_limit": status.maxmemory,
             "memory_resident": int(look.number("used_memory_rss")),
             "memory_machine": int(look.number("total_system_memory")),
+            **_memory(look),
             "clients": status.clients,
             "clients_limit": int(look.number("maxclients")),
             "blocked": int(look.number("blocked_clients")),
@@ -220,6 +222,18 @@ def percentiles_of(info: dict[str, str], command: str) -> dict[str, Any]:
     """Return a command's percentiles from INFO latencystats, keyed "p99" and so on."""
     text = info.get(PERCENTILES + command)
     return parse_fields(text) if text else {}
+
+
+def _memory(look: InfoSample) -> dict[str, Any]:
+    """Return the memory pressure and the parts of the data. What does not apply is None."""
+    info, has_cache = look.info, look.info.get("cache_databases")
+    return {
+        "memory_cached": int(look.number("mem_cached")) if has_cache else None,
+        "memory_protected": int(look.number("mem_protected")) if has_cache else None,
+        "memory_free": int(look.number("mem_free")) if "mem_free" in info else None,
+        "memory_pressure": info.get("mem_pressure"),
+        "memory_held": {name: int(size) for name, size in with_prefix(info, "mem_held_").items()},
+    }
 
 
 def _process(process: Process) -> dict[str, Any]:

@@ -6,7 +6,22 @@ import { bytes, clock, count, known, microseconds, percent, short } from "./form
 const POINTS = 360;
 const rate = (value) => `${bytes(value)}/s`;
 const keyCount = ({ keys }) => `${short(keys)} ${keys === 1 ? "key" : "keys"}`;
+const words = (name) => name.replace("_", " ");
 
+function dataParts(totals) {
+  const limit = totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : keyCount(totals);
+  if (!known(totals.memory_cached)) return limit;
+  return `${limit}: ${bytes(totals.memory_cached)} cached, ${bytes(totals.memory_protected)} protected`;
+}
+
+/** The step of memory pressure, and every holder of a megabyte or more, largest first. */
+function pressure({ memory_pressure: step, memory_held: held }) {
+  if (!step) return "not reported";
+  const holders = Object.entries(held).filter(([, size]) => size >= 1 << 20).sort((a, b) => b[1] - a[1]);
+  return [step === "ample" ? "no pressure" : `pressure: ${words(step)}`, ...holders.map(([name, size]) => `${words(name)} ${bytes(size)}`)].join(", ");
+}
+
+// A tile takes the level of the worst alert among its `checks`.
 const TILES = [
   {
     title: "Operations per second", series: ["ops"], format: short,
@@ -22,7 +37,17 @@ const TILES = [
   {
     title: "Data memory", series: ["memory"], format: bytes,
     value: (totals) => bytes(totals.memory),
-    more: (totals) => (totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : keyCount(totals)),
+    more: dataParts,
+    checks: ["memory", "undersized", "evictions"],
+    // Eviction keeps a full cache within a few percent of its limit.
+    isHigh: (totals) => totals.memory_limit && totals.memory > totals.memory_limit * 1.1,
+  },
+  {
+    title: "Free memory", series: ["memory_free"], format: bytes,
+    hint: "What is left in the container or on the machine, and who holds memory beside the keys.",
+    value: (totals) => bytes(totals.memory_free),
+    more: pressure,
+    checks: ["pressure", "machine", "buffers"],
   },
   {
     title: "Clients", series: ["clients"], format: count,
@@ -48,7 +73,7 @@ const made = TILES.map((tile) => {
   const chart = element("div", { class: "chart" });
   const box = element("article", { class: "tile" }, element("h2", tile.hint ? { title: tile.hint } : {}, tile.title), figure, chart);
   find("#tiles").append(box);
-  return { ...tile, figure, chart, plot: null };
+  return { ...tile, box, figure, chart, plot: null };
 });
 
 function options(tile) {
@@ -102,6 +127,10 @@ export function begin(history) {
 /** Take in a frame; its point is the last one as it is now, or a new one. */
 export function update(frame) {
   totals = frame.totals;
+  for (const tile of made) {
+    const level = frame.alerts.find((alert) => tile.checks?.includes(alert.name))?.level;
+    tile.box.dataset.level = level ?? (tile.isHigh?.(totals) ? "warning" : "good");
+  }
   const last = columns.time.length - 1;
   const fresh = columns.time[last] !== frame.point.time;
   for (const [name, values] of Object.entries(columns)) {

@@ -184,8 +184,8 @@ def memory(machine: Machine, settings: Settings) -> str | None:
     advice = maxmemory_advice(available, *counts)
     if wanted > advised_maxmemory(available, *counts):
         return (
-            f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so the OOM "
-            f"killer may strike before the limit is reached. {advice}"
+            f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so memory "
+            f"may run out before the limit is reached. {advice}"
         )
     if not wanted and settings.get("maxmemory-auto"):
         return "" if advised_maxmemory(available, *counts) else f"maxmemory-auto fails. {advice}"

@@ -28,6 +28,7 @@ HEALTHY = {
     "shardis_backup_age_seconds": 60,
 }  # all other metrics are 0
 LABELS = {"shardis_shape_decisions_total": ',decision="failed"'}
+FULL_CACHE = {"redis_memory_used_bytes": "100+0x10", "shardis_cache_databases": "1+0x10"}
 # Each case has the samples that follow five healthy minutes, and the alert that must be firing ten
 # minutes later, if any.
 CASES = [
@@ -43,6 +44,12 @@ CASES = [
     ({"redis_memory_used_bytes": "91+0x10"}, "MemoryNearlyFull"),
     ({"redis_memory_used_bytes": "99+0x10", "redis_evicted_keys_total": "1+1x10"}, None),
     ({"redis_memory_max_bytes": "0+0x10"}, None),
+    ({**FULL_CACHE, "shardis_memory_protected_bytes": "90+0x10"}, None),
+    ({**FULL_CACHE, "shardis_memory_protected_bytes": "91+0x10"}, "ProtectedDataNearlyFull"),
+    ({"shardis_memory_protected_bytes": "99+0x10"}, None),
+    ({"check pressure": "1+0x10"}, None),
+    ({"check pressure": "2+0x10"}, "MemoryPressure"),
+    ({"check undersized": "2+0x10"}, "ReplicaUndersized"),
     ({"redis_rejected_connections_total": "1+1x10"}, "RejectingConnections"),
     ({"redis_rdb_last_bgsave_status": "0+0x10"}, "SnapshotFailing"),
     ({"redis_aof_last_write_status": "0+0x10"}, "AofFailing"),

@@ -5,7 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from shardctl.diagnosis.checks import copies, group, load, memory, security, serving, storage
+from shardctl.diagnosis.checks import (
+    copies,
+    group,
+    load,
+    memory,
+    pressure,
+    security,
+    serving,
+    storage,
+)
 from shardctl.diagnosis.checks.model import Finding
 from shardctl.diagnosis.checks.reading import Reading, Source
 
@@ -15,6 +24,7 @@ CHECKS: Final = (
     *copies.CHECKS,
     *group.CHECKS,
     *memory.CHECKS,
+    *pressure.CHECKS,
     *security.CHECKS,
     *load.CHECKS,
 )

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
 from actors.system.footprint import advised_maxmemory, maxmemory_advice, replication_bytes
 from shardctl.common.render import human, number
+from shardctl.common.status import parse_keyspace
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
+from shardctl.diagnosis.checks.pressure import data_remedy
 from shardctl.diagnosis.checks.reading import Reading
 
 NEARLY_FULL: Final = 0.9
 MAXMEMORY_PERCENT: Final = Limits(80, 95)
+REPLICA_PERCENT: Final = Limits(110, math.inf)
 RESIDENT_PERCENT: Final = Limits(80, 90)
 FRAGMENTATION: Final = Limits(1.5, 2)
 FRAGMENTED_BYTES_MIN: Final = 100 << 20
@@ -19,7 +23,7 @@ WASTED_BYTES_MIN: Final = 256 << 20
 """Below the first size, the fragmentation ratio is meaningless. Below the second, it is no risk."""
 EVICTIONS_PER_SECOND: Final = Limits(1, 1000)
 HOLDERS: Final = {
-    "used_memory": ("data", "Set or lower maxmemory. 'shardctl bigkeys' sums the data by prefix."),
+    "used_memory": ("data", ""),
     "mem_clients_normal": ("client buffers", "See 'shardctl clients --sort memory'."),
     "mem_total_replication_buffers": (
         "replication buffers",
@@ -33,32 +37,78 @@ HOLDERS: Final = {
 HOLDER_SHARE_MIN: Final = 0.2
 
 
+def _unevictable(reading: Reading) -> tuple[int, str]:
+    """Return the bytes that no eviction can free, as far as INFO tells, and what they are."""
+    used, caches = reading.status.used_memory, reading.cache_databases
+    if reading.policy == "noeviction":
+        return used, "Memory use"
+    databases = parse_keyspace(reading.info).items()
+    has_ttls = any(one["expires"] for index, one in databases if not caches or index in caches)
+    if reading.policy.startswith("volatile") and not has_ttls:
+        return used, f"{reading.policy} has nothing to evict, and memory use"
+    return (reading.count("mem_protected"), "Protected data") if caches else (0, "")
+
+
+def _more_room(reading: Reading) -> str:
+    if reading.count("maxmemory_auto"):
+        return "Raise the memory limit, which maxmemory-auto follows"
+    return "Raise maxmemory"
+
+
+def _less_data(reading: Reading) -> str:
+    if reading.policy.startswith("volatile"):
+        return "use an allkeys-* policy: the volatile-* policies only evict keys with a TTL"
+    if reading.cache_databases:
+        return "delete or expire keys outside the cache-databases"
+    return "set TTLs, or let a cache be evicted with cache-databases or maxmemory-policy"
+
+
 @check("memory", limits=MAXMEMORY_PERCENT)
 def memory(reading: Reading) -> Iterator[Finding]:
-    """Percentage of `maxmemory` used, under `noeviction`; or nothing left to evict"""
-    used, limit, policy = reading.status.used_memory, reading.status.maxmemory, reading.policy
-    percent = reading.percent("used_memory", "maxmemory")
-    if policy == "noeviction" and percent >= MAXMEMORY_PERCENT.warning:
-        found = wrong if used >= limit else risk if used > limit * NEARLY_FULL else note
+    """Percentage of `maxmemory` that cannot be evicted; or eviction does not keep the limit"""
+    used, limit = reading.status.used_memory, reading.status.maxmemory
+    if not limit:
+        return
+    fixed, subject = _unevictable(reading)
+    remedy = (
+        f"{_more_room(reading)}, or {_less_data(reading)}. 'shardctl bigkeys' lists the largest "
+        "keys and prefixes."
+    )
+    if (percent := 100 * fixed / limit) >= MAXMEMORY_PERCENT.warning:
+        found = wrong if fixed >= limit else risk if fixed > limit * NEARLY_FULL else note
         yield found(
-            f"Memory use is {human(used)} of {human(limit)} (maxmemory). Writes are rejected at "
+            f"{subject} is {human(fixed)} of {human(limit)} (maxmemory). Writes are rejected at "
             "the limit.",
-            "Raise maxmemory, set TTLs, or choose a maxmemory-policy that evicts. 'shardctl "
-            "bigkeys' lists the largest keys and prefixes.",
+            remedy,
             MAXMEMORY_PERCENT.level(percent),
         )
-    elif limit and used >= limit * NEARLY_FULL and "errorstat_OOM" in reading.info:
-        evicts = policy.startswith("allkeys") and reading.count("evicted_keys")
+    elif used >= limit * NEARLY_FULL and "errorstat_OOM" in reading.info:
+        evicts = reading.policy.startswith("allkeys") and reading.count("evicted_keys")
         if evicts and used < limit / NEARLY_FULL:
             return  # eviction keeps the limit, so the errors are from an earlier policy
         earlier = reading.trend.earlier if reading.trend else {}
         is_recent = earlier.get("errorstat_OOM") != reading.info["errorstat_OOM"]
         yield wrong(
             f"Writes were rejected: memory use is {human(used)} of {human(limit)} (maxmemory), "
-            f"and {policy} found nothing to evict.",
-            "Raise maxmemory or use an allkeys-* policy. The volatile-* policies only evict keys "
-            "with a TTL.",
+            f"and {reading.policy} found nothing to evict.",
+            remedy,
             Level.CRITICAL if is_recent else Level.ADVICE,
+        )
+
+
+@check("undersized", limits=REPLICA_PERCENT)
+def undersized(reading: Reading) -> Iterator[Finding]:
+    """A replica's data as a percentage of its own `maxmemory`"""
+    status = reading.status
+    data = status.used_memory - reading.count("mem_not_counted_for_evict")
+    is_over = status.maxmemory and 100 * data >= REPLICA_PERCENT.warning * status.maxmemory
+    if status.replication.link and is_over:
+        refuses = _unevictable(reading)[0] >= status.maxmemory
+        yield risk(
+            f"This replica holds {human(data)} of its primary's data, but its maxmemory is "
+            f"{human(status.maxmemory)}. After a failover it would "
+            f"{'reject writes' if refuses else 'evict the difference'}.",
+            f"{_more_room(reading)}, to match the primary.",
         )
 
 
@@ -81,20 +131,43 @@ def buffers(reading: Reading) -> Iterator[Finding]:
         )
 
 
+def _processes(reading: Reading) -> tuple[int, int, int]:
+    """Return the numbers of workers and shards, and the bytes of replication, for the advice."""
+    status = reading.status
+    backlog = {"repl-backlog-size": reading.count("repl_backlog_size")}
+    has_peers = status.replication.link or "sentinel_state" in reading.info
+    replication = replication_bytes({**backlog, "replicaof": has_peers})
+    return len(status.workers), len(status.shards), replication
+
+
+def _when_full(reading: Reading) -> str:
+    if "mem_pressure" in reading.info:
+        return (
+            "If memory runs out, clients are dropped and writes get OOM. Without a container "
+            "limit or memory-limit, or with memory-protection off, the kernel kills a process."
+        )
+    return "The kernel kills a process if memory runs out."
+
+
 @check("machine", limits=RESIDENT_PERCENT)
 def machine(reading: Reading) -> Iterator[Finding]:
-    """RSS of all processes as a percentage of system memory"""
+    """RSS as a percentage of system memory. With the advised `maxmemory`, only from 90"""
     percent = reading.percent("used_memory_rss", "total_system_memory")
     if percent < RESIDENT_PERCENT.warning:
         return
     resident, largest = reading.count("used_memory_rss"), max(HOLDERS, key=reading.count)
+    advised = advised_maxmemory(reading.count("total_system_memory"), *_processes(reading))
+    status = reading.status
+    is_bounded = 0 < status.maxmemory <= advised and status.used_memory * NEARLY_FULL <= advised
+    if largest == "used_memory" and is_bounded and percent < RESIDENT_PERCENT.critical:
+        return  # the advice lets a full server take this much
     label, remedy = HOLDERS[largest]
     if reading.count(largest) < resident * HOLDER_SHARE_MIN:
         remedy = "Provide more memory. 'shardctl status' shows what each process takes."
     yield note(
         f"RSS is {human(resident)}, {percent:.0f}% of the available memory, with "
         f"{human(reading.count(largest))} of {label}.",
-        f"The kernel kills a process if memory runs out. {remedy}",
+        f"{remedy or data_remedy(reading)} {_when_full(reading)}",
         RESIDENT_PERCENT.level(percent),
     )
 
@@ -103,18 +176,14 @@ def machine(reading: Reading) -> Iterator[Finding]:
 def unlimited(reading: Reading) -> Iterator[Finding]:
     """The dataset is large for its machine, and `maxmemory` is not set"""
     used, limit = reading.status.used_memory, reading.status.maxmemory
-    there = reading.count("total_system_memory")
-    counts = (
-        len(reading.status.workers),
-        len(reading.status.shards),
-        replication_bytes(reading.settings),
-    )
+    there, counts = reading.count("total_system_memory"), _processes(reading)
     if there and not limit and used > advised_maxmemory(there, *counts) / 2:
+        has_auto = "maxmemory_auto" in reading.info and advised_maxmemory(there, *counts)
         yield advice(
             f"The dataset uses {human(used)} of {human(there)} available, and maxmemory is not "
             "set.",
-            "The kernel will kill a process if memory runs out. "
-            + maxmemory_advice(there, *counts),
+            f"{_when_full(reading)} {maxmemory_advice(there, *counts)}"
+            + " Or let the server choose, with 'maxmemory-auto yes'." * bool(has_auto),
         )
 
 
@@ -144,4 +213,4 @@ def evictions(reading: Reading) -> Iterator[Finding]:
         )
 
 
-CHECKS: Final = (memory, buffers, machine, unlimited, fragmentation, evictions)
+CHECKS: Final = (memory, undersized, buffers, machine, unlimited, fragmentation, evictions)

@@ -22,6 +22,7 @@ class Source(StrEnum):
 
     INFO = "INFO"
     HEALTH = "INFO health"
+    PRESSURE = "the memory pressure"
     DISK = "the disk"
     CONFIG = "CONFIG GET"
     SLOWLOG = "SLOWLOG GET"
@@ -61,6 +62,8 @@ class Reading:
     @classmethod
     def of(cls, now: float, status: Status, info: dict[str, str]) -> Reading:
         reading = cls(now, status, info)
+        if "mem_pressure_level" not in info:
+            reading.unread[Source.PRESSURE] = "the server is an older version"
         if "client_pause_seconds" not in info:
             reading.unread[Source.HEALTH] = "the server is an older version"
         elif "disk_free_bytes" not in info:
@@ -87,7 +90,13 @@ class Reading:
 
     @property
     def policy(self) -> str:
-        return self.info.get("maxmemory_policy") or self.settings.get("maxmemory-policy", "")
+        """The policy by which keys are evicted, which may be that of `cache-databases`."""
+        named = self.info.get("eviction_policy") or self.info.get("maxmemory_policy")
+        return named or self.settings.get("maxmemory-policy", "")
+
+    @property
+    def cache_databases(self) -> list[int]:
+        return list(map(int, self.info.get("cache_databases", "").split()))
 
     @property
     def is_volatile(self) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardctl.common.render import human, number
+from shardctl.common.status import parse_keyspace
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
 from shardctl.diagnosis.checks.reading import Reading, Source
 
@@ -125,7 +126,11 @@ def persistence(reading: Reading) -> Iterator[Finding]:
         return
     # The remedy would overwrite unloaded files.
     has_files, replication = "shardis_unloaded_data" in reading.info, reading.status.replication
-    if reading.status.keys and reading.policy == "noeviction" and not has_files:
+    caches = reading.cache_databases
+    is_cache = reading.policy != "noeviction" and (
+        not caches or parse_keyspace(reading.info).keys() <= set(caches)
+    )
+    if reading.status.keys and not is_cache and not has_files:
         yield advice(
             "Persistence is disabled: all data will be lost when the server stops.",
             "To keep the data, run 'shardctl config set appendonly yes', and add that "
