@@ -16,6 +16,16 @@ groups:
           severity: critical
         annotations:
           summary: The metrics port does not respond.
+      - alert: ShardisNoServer
+        # By job, because replaced pods have new addresses, or none while they cannot start.
+        expr: (max by (job) (max_over_time(shardis_process_up[1d]))
+          or max by (job) (max_over_time(ALERTS{alertname="ShardisNoServer"}[1d]) and on (job) up))
+          unless on (job) redis_up
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No server of this job can be scraped.
       - alert: ShardisProcessDown
         expr: shardis_process_up == 0
         for: 2m
@@ -85,6 +95,20 @@ groups:
           severity: warning
         annotations:
           summary: Connections are being rejected. Check maxclients.
+      - alert: ShardisRefusingClients
+        expr: shardis_check{check="refused"} >= 2
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Commands are refused, or clients are dropped. Run shardctl doctor.
+      - alert: ShardisWritesPaused
+        expr: shardis_check{check="paused"} >= 2
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: CLIENT PAUSE or FAILOVER holds back all writes. Run shardctl doctor.
       - alert: ShardisSnapshotFailing
         expr: redis_rdb_last_bgsave_status == 0
         for: 5m
@@ -203,7 +227,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A TLS certificate expires within 14 days. Run shardctl doctor.
+          summary: A TLS certificate expires soon. Run shardctl doctor.
       - alert: ShardisDiskNearlyFull
         expr: shardis_check{check="disk"} >= 2
         for: 5m

@@ -8,7 +8,7 @@ from typing import Any, Final
 from dashboard.connection import Connection, Refusal
 from dashboard.stats import InfoSample
 from shardctl.common.escaping import printable
-from shardctl.common.status import Status
+from shardctl.common.status import Status, process_name
 from shardctl.diagnosis.checks.catalog import CHECKS, Diagnosis
 from shardctl.diagnosis.checks.model import Finding, Level
 from shardctl.diagnosis.checks.reading import Reading, Source, Trend
@@ -33,6 +33,12 @@ class Evidence:
     def expire(self) -> None:
         self._due_at.clear()
 
+    def forget(self) -> None:
+        """Drop what is out of date once sampling fails, so that its checks become unchecked."""
+        self.trend = self._status = None
+        self._replies.clear()
+        self.expire()
+
     async def refresh(self, connection: Connection, look: InfoSample) -> None:
         self._status = look.status
         questions = Reading.of(look.at, look.status, look.info).questions()
@@ -51,14 +57,17 @@ class Evidence:
 
     def reading(self, look: InfoSample) -> Reading:
         if self._status is not None and self._status is not look.status:  # a scrape has no rates
-            for own, sampled in zip(look.status.shards, self._status.shards, strict=False):
-                own["ops_per_second"] = sampled["ops_per_second"]
+            sampled = {process_name(one): one for one in self._status.processes}
+            for own in look.status.processes:
+                for rate in "ops_per_second", "cpu_percent":
+                    own[rate] = sampled.get(process_name(own), own)[rate]
         reading = Reading.of(look.at, look.status, look.info)
         reading.trend = self.trend
         for source in reading.questions():
             reading.take(source, self._replies.get(source, Refusal("no reply yet")))
-        for name in "addr", "name":  # a viewer may lack the permission for CLIENT LIST
-            reading.largest_client.pop(name, None)
+        if reading.has(Source.CLIENTS):
+            for name in "addr", "name":  # a viewer may lack the permission for CLIENT LIST
+                reading.largest_client.pop(name, None)
         return reading
 
 

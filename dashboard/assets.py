@@ -10,10 +10,12 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
+from dashboard.check_page import check_page
+
 FOLDER: Final = Path(__file__).parent / "static"
 FILES: Final = {
     str(path.relative_to(FOLDER)): path.read_bytes() for path in FOLDER.rglob("*") if path.is_file()
-}
+} | {"checks.html": check_page()}
 
 
 def asset(name: str) -> Response:

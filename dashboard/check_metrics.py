@@ -10,6 +10,7 @@ from dashboard.alerts import DOCTOR_ONLY
 from shardctl.common.escaping import printable
 from shardctl.diagnosis.checks.catalog import CHECKS, diagnose
 from shardctl.diagnosis.checks.copies import ages
+from shardctl.diagnosis.checks.model import Level
 from shardctl.diagnosis.checks.reading import Reading
 
 
@@ -22,7 +23,8 @@ def check_metrics(reading: Reading) -> Iterator[Metric]:
     )
     for name in (one.name for one in CHECKS if one.name not in DOCTOR_ONLY):
         level = max((one.level for one in diagnosis.findings if one.name == name), default=0)
-        checks.add_metric([name], -1 if name in diagnosis.unchecked else level)
+        is_open = name in diagnosis.unchecked and level < Level.WARNING
+        checks.add_metric([name], -1 if is_open else level)
     copies = GaugeMetricFamily(
         "shardis_copy_age_seconds",
         "How many seconds of writes a replica, the snapshot or the backup lacks.",

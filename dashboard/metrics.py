@@ -60,6 +60,8 @@ RENAMED: Final = {
     "allocator_active": "allocator_active_bytes",
     "allocator_allocated": "allocator_allocated_bytes",
     "allocator_resident": "allocator_resident_bytes",
+    "allocator_muzzy": "allocator_muzzy_bytes",
+    "mem_overhead_db_hashtable_rehashing": "mem_overhead_db_hashtable_rehashing_bytes",
     "maxmemory": "memory_max_bytes",
     "total_system_memory": "total_system_memory_bytes",
     "mem_not_counted_for_evict": "mem_not_counted_for_eviction_bytes",
@@ -112,7 +114,7 @@ module_fork_last_cow_size pubsub_channels pubsub_patterns pubsubshard_channels t
 tracking_total_items tracking_total_prefixes instantaneous_eventloop_cycles_per_sec
 instantaneous_eventloop_duration_usec connected_slaves repl_backlog_first_byte_offset
 master_repl_offset second_repl_offset slave_expires_tracked_keys cluster_enabled
-cluster_connections slave_priority
+cluster_connections slave_priority pubsub_clients watching_clients total_watched_keys
 """
 SAME_NAME: Final = frozenset(_SAME_NAME.split())
 """Gauges whose redis_exporter name is the INFO field."""
@@ -131,6 +133,10 @@ COUNTERS: Final = {
     "expired_time_cap_reached_count": "expired_time_cap_reached_total",
     "expire_cycle_cpu_milliseconds": "expire_cycle_cpu_time_ms_total",
     "evicted_clients": "evicted_clients_total",
+    "evicted_scripts": "evicted_scripts_total",
+    "expired_subkeys": "expired_subkeys_total",
+    "client_query_buffer_limit_disconnections": "client_query_buffer_limit_disconnections_total",
+    "client_output_buffer_limit_disconnections": "client_output_buffer_limit_disconnections_total",
     "total_eviction_exceeded_time": "eviction_exceeded_time_ms_total",
     "eventloop_cycles": "eventloop_cycles_total",
     "eventloop_duration_sum": "eventloop_duration_sum_usec_total",

@@ -216,6 +216,7 @@ class Sampler:
             self._recent.clear()
             self._minute.clear()
             self._latency.clear()
+            self.evidence.forget()
             self.look = None
             return
         look.polls = Polls(self.target.polls.sent.copy(), finished)
@@ -255,7 +256,8 @@ class Sampler:
             "backup_restorable": look.info.get("backup_restorable") != "0",
         }
         earlier = self._minute[0]
-        self.evidence.trend = Trend(earlier.info, look.at - earlier.at, self.history.restarts)
+        trend = Trend(earlier.info, look.at - earlier.at, self.history.restarts)
+        self.evidence.trend = None if earlier is look else trend
         frame |= panel(diagnose(self.evidence.reading(look)))
         self._recent.append(look)
         self.look, self.frame = look, frame

@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import time
 from array import array
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dashboard.connection import Polls
 from protocol.slots import SLOTS
+from shardctl.common.escaping import printable
 from shardctl.common.status import (
     Process,
     Status,
@@ -32,6 +34,7 @@ SECTIONS: Final = (
 SLOT_LINE: Final = re.compile(r"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+)")
 PERCENTILES: Final = "latency_percentiles_usec_"
 COMMANDS_SHOWN: Final = 12
+ERROR_CODES_SHOWN: Final = 2
 
 Histogram = dict[float, int]
 """Call counts, keyed by the bucket's upper bound in microseconds."""
@@ -167,6 +170,9 @@ def shown(
             "clients": status.clients,
             "clients_limit": int(look.number("maxclients")),
             "blocked": int(look.number("blocked_clients")),
+            "errors": look.since(before, "total_error_replies") / seconds,
+            "error_codes": _error_codes(look, window),
+            "connections": look.since(before, "total_connections_received") / seconds,
             "received": look.since(before, "total_net_input_bytes") / seconds,
             "sent": look.since(before, "total_net_output_bytes") / seconds,
             "cpu": sum(one["cpu_percent"] or 0 for one in status.processes),
@@ -222,6 +228,17 @@ def percentiles_of(info: dict[str, str], command: str) -> dict[str, Any]:
     """Return a command's percentiles from INFO latencystats, keyed "p99" and so on."""
     text = info.get(PERCENTILES + command)
     return parse_fields(text) if text else {}
+
+
+def _error_codes(look: InfoSample, window: InfoSample) -> list[str]:
+    """Return the most frequent error codes since `window`."""
+    now, before = (
+        Counter(
+            {x: parse_fields(y)["count"] for x, y in with_prefix(one.info, "errorstat_").items()}
+        )
+        for one in (look, window)
+    )
+    return [printable(code) for code, _ in (now - before).most_common(ERROR_CODES_SHOWN)]
 
 
 def _memory(look: InfoSample) -> dict[str, Any]:

@@ -97,6 +97,12 @@ def allow_clients(clients: int, settings: Settings) -> int:
     return min(clients, (soft - reserved_descriptors(settings)) // descriptors_per_client(settings))
 
 
+def clients_ceiling(settings: Settings) -> int:
+    """Return the highest maxclients that the hard open file limit allows, or 0 without a limit."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    return max((hard - reserved_descriptors(settings)) // descriptors_per_client(settings), 0)
+
+
 def fit_maxclients(changes: dict[str, Any], current: Settings) -> None:
     """Add a lower maxclients to `changes` if more shards or workers leave too few descriptors.
 

@@ -5,7 +5,7 @@ import { bytes, clock, count, known, microseconds, percent, short } from "./form
 import { swatch } from "./chart.js";
 
 const LEVELS = { up: "good", leaving: "good", loading: "warning", busy: "warning" };
-const SKEW_LABELS = { ops: "throughput", memory: "data size", keys: "key count" };
+const SKEW_LABELS = { ops: "commands", memory: "data", keys: "keys" };
 let skew = {};
 
 const ours = (name) => (row) => skew[name]?.shard === row.index && row.kind === "shard" ? "high" : "";
@@ -30,13 +30,15 @@ const PROCESSES = [
   { title: "Restarts", text: (row) => (row.kind === "router" ? "" : count(row.restarts)), mark: (row) => (row.restarts ? "high" : "") },
 ];
 
+const LATENCY = "Latency since startup or CONFIG RESETSTAT, including waits for locks and other shards";
 const COMMANDS = [
   { title: "Command", left: true, text: (row) => row.command.replace("|", " ").toUpperCase() },
   { title: "Calls/s", text: (row) => short(row.calls_per_second) },
-  { title: "Mean", hint: "Over the last 10 seconds", text: (row) => microseconds(row.microseconds_per_call) },
-  { title: "p50", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row.p50) },
-  { title: "p99", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row.p99) },
-  { title: "p99.9", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row["p99.9"]) },
+  { title: "Rejected/s", hint: "Calls that were refused before they ran", text: (row) => short(row.rejected_per_second ?? 0), mark: (row) => (row.rejected_per_second ? "bad" : "") },
+  { title: "Run time", hint: "Mean execution time over the last 10 seconds, without any waits", text: (row) => microseconds(row.microseconds_per_call) },
+  { title: "p50", hint: LATENCY, text: (row) => microseconds(row.p50) },
+  { title: "p99", hint: LATENCY, text: (row) => microseconds(row.p99) },
+  { title: "p99.9", hint: LATENCY, text: (row) => microseconds(row["p99.9"]) },
 ];
 
 let saving = {};
@@ -57,7 +59,8 @@ export const shardStats = (row) =>
   PROCESSES.filter((column) => column.text).map((column) => [column.title, column.text({ ...row, kind: "shard" })]);
 
 export function update(frame) {
-  ({ skew, saving } = frame);
+  ({ saving } = frame);
+  skew = frame.alerts.some((alert) => alert.name === "skew") ? frame.skew : {}; // otherwise it harms nobody
   const rows = [
     ...frame.shards.map((one) => ({ ...one, kind: "shard" })),
     ...frame.workers.map((one) => ({ ...one, kind: "worker" })),
@@ -73,7 +76,7 @@ export function update(frame) {
     say(state, row.state);
   });
   const called = Object.entries(skew).map(([figure, one]) =>
-    `shard ${one.shard} has ${one.ratio.toFixed(1)}× the average ${SKEW_LABELS[figure]}`);
+    `shard ${one.shard} has ${one.ratio.toFixed(1)}× its share of the ${SKEW_LABELS[figure]}`);
   say(find("#skew"), called.length ? `Skew: ${called.join(", ")}` : "");
   explainShape(frame);
   fill(find("#commands table"), COMMANDS, frame.commands, (row) => row.command);
@@ -121,6 +124,7 @@ export function warn({ alerts, advice, unchecked, server, problem }) {
   list.append(element("li", {}, details));
 }
 
-function finding({ level, text, advice }) {
-  return element("li", {}, element("strong", { class: "level", "data-level": level }, text), element("small", {}, advice));
+function finding({ name, level, text, advice }) {
+  const entry = element("a", { class: "code", href: `/static/checks.html#${name}`, target: "_blank", title: "What this check measures" }, name);
+  return element("li", {}, element("strong", { class: "level", "data-level": level }, text), entry, element("small", {}, advice));
 }

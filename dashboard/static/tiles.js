@@ -29,6 +29,13 @@ const TILES = [
     more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} hit rate` : keyCount(totals)),
   },
   {
+    title: "Errors per second", series: ["errors"], format: short,
+    hint: "Error replies, with the most frequent codes of the last 10 seconds.",
+    value: (totals) => count(totals.errors),
+    more: (totals) => totals.error_codes.join(", ") || "none lately",
+    checks: ["refused"],
+  },
+  {
     title: "Latency (p99)", series: ["latency"], format: microseconds,
     hint: "Of the slowest command in the last 10 seconds, including its waits for locks and other shards, or the longest sampled wait for a shard if that is higher.",
     value: (totals) => microseconds(totals.latency),
@@ -52,7 +59,8 @@ const TILES = [
   {
     title: "Clients", series: ["clients"], format: count,
     value: (totals) => count(totals.clients),
-    more: (totals) => (totals.blocked ? `${count(totals.blocked)} blocked` : `of ${short(totals.clients_limit)}`),
+    more: (totals) => `${totals.blocked ? `${count(totals.blocked)} blocked` : `of ${short(totals.clients_limit)}`}, ${short(totals.connections)} new/s`,
+    checks: ["clients", "rejected"],
   },
   {
     title: "Network out", series: ["sent", "received"], format: rate,

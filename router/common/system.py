@@ -22,6 +22,7 @@ from actors.system.footprint import (
 )
 
 GOOD_CLOCKS: Final = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page")
+HUGE_PAGES: Final = "sys/kernel/mm/transparent_hugepage/enabled"
 NEVER_OVERCOMMIT: Final = "2"
 SWAPPINESS_MAX: Final = 10
 THROTTLED_SHARE_MAX: Final = 0.05
@@ -86,14 +87,17 @@ def overcommit(machine: Machine, _: Settings) -> str | None:
     )
 
 
+def forces_huge_pages(machine: Machine) -> bool:
+    """Return whether processes get transparent huge pages without asking for them."""
+    return "[always]" in machine.read(HUGE_PAGES)
+
+
 def huge_pages(machine: Machine, settings: Settings) -> str | None:
-    path = "sys/kernel/mm/transparent_hugepage/enabled"
-    modes = machine.read(path)
-    if "[always]" not in modes or settings.get("disable-thp") in (True, "yes"):
-        return "" if modes else None
+    if not forces_huge_pages(machine) or settings.get("disable-thp") in (True, "yes"):
+        return "" if machine.read(HUGE_PAGES) else None
     return (
         "Transparent huge pages are always enabled, so freed memory may never return to the OS. "
-        f"Set 'disable-thp yes', or write 'madvise' to /{path} on every boot."
+        f"Set 'disable-thp yes', or write 'madvise' to /{HUGE_PAGES} on every boot."
     )
 
 

@@ -104,6 +104,7 @@ ALWAYS = {
         "disk_free_bytes": "How much of it the server can still use.",
         "disk_writable": "0 if the server may not write to `dir`.",
         "client_pause_seconds": "The time left of a `CLIENT PAUSE`.",
+        "maxclients_ceiling": "The highest `maxclients` that the open file limit allows.",
         "requirepass_overridden": "1 if the default user needs no password despite `requirepass`.",
     },
 }
@@ -113,11 +114,13 @@ SOMETIMES = {
     "health": {
         "busy_script": "`SCRIPT` or `FUNCTION`, while one is past `busy-reply-threshold`.",
         "failover_readiness": "On a group member: `ready`; `degraded` if some sentinels could not "
-        "run a failover; `impossible` if most could not; `unknown` if they refuse to tell.",
+        "run a failover; `impossible` if too few could without the primary's machine; "
+        "`unknown` if they refuse to tell.",
         "failover_readiness_reason": "What is wrong with each of those sentinels.",
         "replica_ageN": "A replica's `ip` and `port`, and the age in `seconds` of the oldest write "
         "that it has not acknowledged.",
-        "certificateN": "A loaded certificate file's `directive`, and `expires_at` in Unix time.",
+        "certificateN": "A loaded certificate file's `directive`, `expires_at` in Unix time, and "
+        "the `lifetime` in seconds by which that is judged.",
     },
     "server": {"shardis_key_groups_hidden": "How many learned key groups this user may not see."},
     "clients": {

@@ -153,10 +153,11 @@ def command_table(commands: Sequence[dict[str, Any]]) -> Table:
             one["command"],
             number(one["calls_per_second"]),
             f"{one['microseconds_per_call']:.2f}",
+            number(one.get("rejected_per_second", 0)),
         ]
         for one in commands
     ]
-    return table(("command", "calls/s >", "us/call >"), rows)
+    return table(("command", "calls/s >", "us/call >", "rejected/s >"), rows)
 
 
 def slot_table(status: Status) -> Table:
@@ -233,6 +234,12 @@ def screen(
     from rich.text import Text
 
     parts: list[RenderableType] = [Text(title(target, status)), "", process_table(status)]
+    if status.errors_per_second is not None and status.connections_per_second is not None:
+        errors, connections = (
+            number(status.errors_per_second),
+            number(status.connections_per_second),
+        )
+        parts += ["", Text(f"{errors} errors/s, {connections} new connections/s")]
     if status.shape:
         parts += ["", Text(wrapped(shape_summary(status), 0))]
     if problem := status.shape.get("move_problem"):

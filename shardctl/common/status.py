@@ -22,6 +22,11 @@ None until `add_rates` computes them from an earlier sample.
 
 SERVING = ("up", "busy", "leaving")
 """The states in which a process serves commands, possibly after finishing a slow one."""
+RATES = {
+    "errors_per_second": "total_error_replies",
+    "connections_per_second": "total_connections_received",
+}
+"""The server's rates, and the INFO counters behind them."""
 
 
 @dataclass(slots=True)
@@ -46,6 +51,9 @@ class Status:
     replicator: Process | None = None  # None until replication is first used
     # INFO's shape_* fields, which explain the shard count. Version 0.3.0 has none.
     shape: dict[str, Any] = field(default_factory=dict)
+    errors_per_second: float | None = None  # `add_rates` sets these two
+    connections_per_second: float | None = None
+    counters: dict[str, int] = field(default_factory=dict, repr=False)  # those of RATES
     commands: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     taken: float = field(default_factory=time.monotonic, repr=False)
 
@@ -168,6 +176,7 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
             replication=replication_from(info),
             replicator=_replicator(info),
             shape={name: _number(value) for name, value in with_prefix(info, "shape_").items()},
+            counters={rate: int(info.get(name, 0)) for rate, name in RATES.items()},
             commands=parse_commands(info),
             taken=time.monotonic() if now is None else now,
         )
@@ -238,6 +247,9 @@ def add_rates(status: Status, earlier: Status) -> None:
     seconds = status.taken - earlier.taken
     if seconds <= 0:
         return
+    for rate, count in status.counters.items():
+        if (increase := count - earlier.counters[rate]) >= 0:
+            setattr(status, rate, round(increase / seconds, 1))
     before = {(one["kind"], one["index"]): one for one in earlier.processes}
     for process in status.processes:
         old = before.get((process["kind"], process["index"]))
@@ -258,7 +270,7 @@ def busiest_commands(
     """Return the `count` most called commands since `earlier`, with their rates and mean times.
 
     `excluded` maps a command name to a number of calls to leave out of its rate, such as the
-    caller's own polling.
+    caller's own polling. Rejected calls count too, and add `rejected_per_second`.
     """
     seconds = status.taken - earlier.taken
     found = []
@@ -266,14 +278,17 @@ def busiest_commands(
         old = earlier.commands.get(name, {})
         calls = figures.get("calls", 0) - old.get("calls", 0)
         microseconds = figures.get("usec", 0) - old.get("usec", 0)
-        counted = calls - (excluded or {}).get(name, 0)
+        rejected = max(figures.get("rejected_calls", 0) - old.get("rejected_calls", 0), 0)
+        counted = calls + rejected - (excluded or {}).get(name, 0)
         if counted > 0 and seconds > 0 and microseconds >= 0:
             found.append(
                 {
                     "command": name,
                     "calls_per_second": round(counted / seconds, 1),
-                    "microseconds_per_call": round(microseconds / calls, 2),
+                    "microseconds_per_call": round(microseconds / max(calls, 1), 2),
                 }
             )
+            if rejected:
+                found[-1]["rejected_per_second"] = round(min(rejected, counted) / seconds, 1)
     found.sort(key=lambda one: (-one["calls_per_second"], one["command"]))
     return found[:count]

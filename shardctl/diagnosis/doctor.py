@@ -14,11 +14,12 @@ import click
 from shardctl.common import render
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import DBFILENAME, EXIT_NO, print_json, server_command
-from shardctl.common.status import parse_info, status_from
+from shardctl.common.quantities import Duration
+from shardctl.common.status import add_rates, parse_info, status_from
 from shardctl.diagnosis.checks.catalog import Diagnosis, diagnose
 from shardctl.diagnosis.checks.copies import ages
 from shardctl.diagnosis.checks.model import Finding, Level
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import Reading, Source, Trend
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 from shardctl.diagnosis.group_advice import advise, one_command
 from shardctl.diagnosis.host import examine_directory, read_host
@@ -26,6 +27,7 @@ from shardctl.diagnosis.size import is_large
 
 COLOURS: Final = {"error": "red", "risk": "yellow"}
 UNCHECKED_NAMES_MAX: Final = 12
+SAMPLE_SECONDS: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +42,7 @@ class Report:
 def size_note(reading: Reading) -> str:
     """Return advice for a large dataset on the single shard of `shards auto`, or ""."""
     status, most = reading.status, reading.count("shape_max")
-    is_persistent = reading.settings.get("save") or reading.settings.get("appendonly") == "yes"
+    is_persistent = reading.has(Source.CONFIG) and not reading.is_volatile
     is_single = reading.info.get("shape_mode") == "auto" and len(status.shards) == 1 < most
     if not (is_single and is_persistent and is_large(status.keys, status.used_memory)):
         return ""
@@ -50,24 +52,35 @@ def size_note(reading: Reading) -> str:
     )
 
 
-def examine(client: Client) -> tuple[Reading, Diagnosis]:
-    """Take a reading, and run the checks. Raises ServerError if INFO fails, and OSError."""
+def _read(client: Client) -> Reading:
     text = str(client.call("INFO", "everything", "health"))
-    reading = Reading.of(time.time(), status_from(text), parse_info(text))
+    return Reading.of(time.time(), status_from(text), parse_info(text))
+
+
+def examine(client: Client, sample_seconds: float = 0) -> tuple[Reading, Diagnosis]:
+    """Take two readings that far apart, or one, and run the checks.
+
+    Raises ServerError if INFO fails, and OSError.
+    """
+    reading = _read(client)
+    if sample_seconds:
+        time.sleep(sample_seconds)
+        earlier, reading = reading, _read(client)
+        reading.trend = Trend(earlier.info, reading.status.taken - earlier.status.taken, None)
+        add_rates(reading.status, earlier.status)
     for source, words in reading.questions().items():
         try:
             reading.take(source, client.call(*words))
         except (ServerError, TimeoutError) as error:
             reading.take(source, error)
-    if Source.CONFIG not in reading.unread:
-        read_host(reading)
+    read_host(reading, lambda: _read(client))
     return reading, diagnose(reading)
 
 
-def _examine_server(target: Target) -> Report:
+def _examine_server(target: Target, sample_seconds: float) -> Report:
     try:
         with Client(target) as client:
-            reading, diagnosis = examine(client)
+            reading, diagnosis = examine(client, sample_seconds)
             text = ""
             with contextlib.suppress(ServerError, TimeoutError):
                 text = str(client.call("INFO", "cluster", *SECTIONS))
@@ -101,20 +114,41 @@ def _remarks(report: Report) -> Iterator[str]:
 @click.command()
 @click.option("--strict", is_flag=True, help="Exit with 1 for risks as well as errors.")
 @click.option(
+    "--fail-on",
+    type=click.Choice([level.name.lower() for level in Level]),
+    help="Also exit with 1 for any finding of this level or above. For cron, use warning.",
+)
+@click.option(
+    "--sample",
+    "sample_seconds",
+    default=SAMPLE_SECONDS,
+    show_default=True,
+    type=Duration(0, 60),
+    help="Seconds between the two readings that give the rates; 0 leaves those unchecked.",
+)
+@click.option(
     "--data",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Instead, check the files of this stopped server or backup. Reads them in full.",
 )
 @DBFILENAME
 @server_command
-def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfilename: str) -> None:
+def doctor(
+    target: Target,
+    as_json: bool,
+    strict: bool,
+    fail_on: str | None,
+    sample_seconds: float,
+    data: Path | None,
+    dbfilename: str,
+) -> None:
     """Check a server for problems and risks, and suggest fixes.
 
     Exits with 1 if it finds a problem. On the server's host it also checks kernel settings and
     the data files.
     """
     if data is None:
-        report = _examine_server(target)
+        report = _examine_server(target, sample_seconds)
     else:
         if not as_json:
             click.echo("Reading the data files. This takes as long as a load on one CPU.", err=True)
@@ -146,11 +180,13 @@ def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfil
             click.echo(f"           {one.rule}\n       Apply it with: {one.command}\n")
         if len(advice) > 1:
             click.echo(f"note   Apply all these rules in one restart: {one_command(advice)}\n")
-        if not found and all(one.level < Level.CRITICAL for one in notes):
+        if not found and all(one.level < Level.WARNING for one in notes):
             click.echo(
                 "No problems found." + " Some checks did not run." * bool(diagnosis.unchecked)
             )
         if data is not None:
             click.echo("Commands in the AOF are checked for their format only, and not replayed.")
     is_bad = any(one.is_wrong for one in found) or (strict and bool(found))
+    if fail_on:
+        is_bad |= any(one.level >= Level[fail_on.upper()] for one in diagnosis.findings)
     click.get_current_context().exit(EXIT_NO if is_bad else 0)

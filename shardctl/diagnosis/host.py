@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.diagnosis.checks.reading import Reading, Source
 
+REPLACING: Final = (
+    *("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled", "rdb_bgsave_in_progress"),
+    "shape_resizing",
+)
+VERSIONS: Final = ("run_id", "aof_enabled", "aof_rewrites", "aof_base_size", "rdb_saves", "shards")
+"""INFO fields that are set while the files change, and ones that differ afterwards."""
 
-def read_host(reading: Reading) -> None:
-    """Complete a reading that has the server's settings, if the server runs on this machine."""
+
+def read_host(reading: Reading, read_again: Callable[[], Reading]) -> None:
+    """Complete a reading, if it has the server's settings and the server runs on this machine."""
+    if not reading.has(Source.CONFIG):
+        reading.unread |= dict.fromkeys((Source.HOST, Source.FILES), "the settings are unknown")
+        return
     process, is_here = Path("/proc", str(reading.status.process_id)), False
     with contextlib.suppress(OSError):
         is_here = (process / "comm").read_text().startswith("shardis")
@@ -22,7 +33,7 @@ def read_host(reading: Reading) -> None:
     reading.unread[Source.FILES] = "run 'shardctl doctor' on the server's host, as its user"
     with contextlib.suppress(OSError):
         if (process / "cwd").readlink() == Path(reading.directory):
-            _read_files(reading)
+            _read_files(reading, read_again)
 
 
 def _kernel_warnings(reading: Reading) -> list[str]:
@@ -46,18 +57,27 @@ def _kernel_warnings(reading: Reading) -> list[str]:
     return [text for _, text in warnings(settings, machine)]
 
 
-def _read_files(reading: Reading) -> None:
+def _read_files(reading: Reading, read_again: Callable[[], Reading]) -> None:
     from persistence.directory import Names
+    from shardctl.diagnosis.live_files import losses
     from shardctl.storage.data_check import problems
 
-    reading.unread[Source.FILES] = "they are being loaded or replaced"
-    if any(map(reading.count, ("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled"))):
-        return
+    def find() -> list[tuple[bool, str]]:
+        found = problems(Path(reading.directory), names, aof=aof)
+        if any(is_fatal or "unfinished change" in text for is_fatal, text in found):
+            return found
+        return [*((True, text) for text in losses(reading, names)), *found]
+
     names, aof = Names.of(reading.settings), reading.settings.get("appendonly") == "yes"
-    # A save may be replacing the files, so report problems only if two checks agree.
-    first, second = (problems(Path(reading.directory), names, aof=aof) for _ in range(2))
-    if first == second:
-        reading.file_problems = list(first)
+    found = find()
+    # A save may be replacing the files, so problems count only if two checks agree.
+    later = read_again() if found else reading
+    is_replacing = any(one.count(name) for one in (reading, later) for name in REPLACING)
+    has_changed = any(reading.info.get(name) != later.info.get(name) for name in VERSIONS)
+    if found and (is_replacing or has_changed or found != find()):
+        reading.unread[Source.FILES] = "they are being loaded or replaced"
+    else:
+        reading.file_problems = found
         del reading.unread[Source.FILES]
 
 

@@ -38,7 +38,7 @@ def move_primary_away(target: Target) -> None:
     server will fail over by itself, only print a notice.
     """
     with Client(target) as client:
-        if not _leads_group(client):
+        if not leads_group(client):
             return
         click.echo(
             "This is the primary of its group, so it hands over first. "
@@ -53,11 +53,11 @@ def move_primary_away(target: Target) -> None:
             return
     _switch(target, "")
     with Client(target) as client:
-        if _leads_group(client):
+        if leads_group(client):
             refuse(f"{target} still leads to the primary. Use the main port of a server.")
 
 
-def _leads_group(client: Client) -> bool:
+def leads_group(client: Client) -> bool:
     try:
         lines = client.call("INFO", "replication").split()
     except ServerError:

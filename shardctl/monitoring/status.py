@@ -20,7 +20,7 @@ SAMPLE_SECONDS = 0.5
 def as_json_object(status: Status) -> dict[str, Any]:
     """Return a status as a dict for the --json output of `status` and `top`."""
     found = asdict(status)
-    del found["taken"], found["commands"]
+    del found["taken"], found["commands"], found["counters"]
     return {**found, "healthy": status.healthy}
 
 

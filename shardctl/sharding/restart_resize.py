@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import Any, Final
 
 import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, Target
 from shardctl.common.options import EXIT_NO, print_json, refuse
-from shardctl.lifecycle.failover import move_primary_away
+from shardctl.lifecycle.failover import leads_group, move_primary_away
 from shardctl.lifecycle.upgrade import wait_for_upgrade
+
+PRIMARY_LAST: Final = (
+    "Only this member is resized, and a replica takes over with its own shard count. To resize the "
+    "group, run this on the replicas first."
+)
 
 
 def restart_with(
@@ -19,16 +24,20 @@ def restart_with(
 ) -> dict[str, Any]:
     """State the expected pause and restart with `count` shards.
 
-    Return the real "pause_ms", and any "warning" that the split may slow the traffic down.
+    Return the real "pause_ms", any "warning" that the split may slow the traffic down, and whether
+    the server has "handed_over" to another primary.
     Exit if the restart is impossible, is declined or fails.
     """
     request = "SHARDIS", "UPGRADE", str(grace), "SHARDS", str(count)
     with Client(target) as client:
         plan = json.loads(client.call_patiently(*request, "DRYRUN"))
+        is_primary = leads_group(client)
     if plan["refusal"]:
         _explain(plan, as_json)
         click.get_current_context().exit(EXIT_NO)
     click.echo(_pause(plan), err=True)
+    if is_primary:
+        click.echo(PRIMARY_LAST, err=True)
     if asks and not click.confirm("Restart the server?", err=True):
         refuse("Nothing was changed.")
     move_primary_away(target)
@@ -37,7 +46,7 @@ def restart_with(
     outcome = wait_for_upgrade(target)
     if outcome["state"] != "done":
         refuse(f"The restart failed: {outcome['error']}. Check 'shardctl shards'.")
-    return {"pause_ms": float(outcome["pause_ms"]), "warning": warning}
+    return {"pause_ms": float(outcome["pause_ms"]), "warning": warning, "handed_over": is_primary}
 
 
 def _pause(plan: dict[str, Any]) -> str:

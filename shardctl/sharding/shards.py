@@ -125,7 +125,15 @@ def _restart(target: Target, change: int, grace: int, yes: bool, as_json: bool) 
         print_json({**found, "moves": []})
     else:
         pause_ms = found["pause_ms"]
-        click.echo(f"{wanted} shard{'s' * (wanted != 1)}; clients paused for {pause_ms:.0f} ms")
+        count = f"{wanted} shard{'s' * (wanted != 1)}"
+        if found["handed_over"]:
+            click.echo(
+                f"{target} has handed over, and has {count}; its own clients paused for "
+                f"{pause_ms:.0f} ms. The new primary was not resized: check it with 'shardctl "
+                "shards', and repeat this command on each member that has another count."
+            )
+        else:
+            click.echo(f"{count}; clients paused for {pause_ms:.0f} ms")
         click.echo(_how_to_keep(wanted, has_file))
 
 

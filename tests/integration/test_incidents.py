@@ -182,7 +182,7 @@ def test_each_mistake_adds_its_finding(watched):
     call(server, "CLIENT", "UNPAUSE")
     call(server, "CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1)
     with server.client() as client:
-        client.pipeline([("AUTH", "nobody", "wrong")] * 10)
+        client.pipeline([("AUTH", "nobody", "wrong")] * 20 + [("GET", "missing")] * 5000)
     until(lambda: {"denied", "evictions"} <= alerts(browser).keys())
     with processes.stopped(server.shard_pids()[1]):
         assert "shard 1" in await_finding(server, "processes")
@@ -250,7 +250,9 @@ def test_the_loaded_certificate_counts_and_not_the_file(start, tmp_path):
         words = f"openssl req -x509 -key {files.server_key} -subj /CN=a -days {days} -out {path}"
         subprocess.run(words.split(), check=True)
 
-    issue(1)
+    issue(365)
+    issuer = certificates.issue(tmp_path / "issuer.crt", "issuer", 1)
+    path.write_text(path.read_text() + issuer.read_text())
     tls = f"--tls-cert-file {path} --tls-key-file {files.server_key} --tls-auth-clients no"
     server = start(f"--tls-port {free_port()} {tls} --tls-auto-reload-interval 0")
     issue(20_000)  # dates from 2050 on have another encoding

@@ -62,6 +62,15 @@ def certificates() -> Certificates:
     return Certificates(directory)
 
 
+def issue(path: Path, name: str, days: int, issuer: Path | None = None) -> Path:
+    """Write a certificate that is valid from now. All of these have the server's key."""
+    key = certificates().server_key
+    words = f"openssl req -x509 -key {key} -subj /CN={name} -days {days} -out {path}"
+    signer = f" -CA {issuer} -CAkey {key}" if issuer else ""
+    subprocess.run(f"{words}{signer}".split(), check=True, capture_output=True)
+    return path
+
+
 def mount_secret(folder: Path, name: str) -> None:
     """Install the test certificate `name` and its key in `folder`, as tls.crt and tls.key.
 

@@ -37,6 +37,7 @@ sentinel:
   config: ""
   resources:
     requests: {cpu: 100m, memory: 128Mi}
+    limits: {cpu: "1", memory: 256Mi}
 
 service:
   type: ClusterIP
@@ -62,6 +63,7 @@ backup:
   spoolSize: 8gb
   resources:
     requests: {cpu: 250m, memory: 256Mi}
+    limits: {cpu: "1", memory: 1Gi}
 
 # With OnDelete, a pod gets the changes of an upgrade only when you delete it.
 updateStrategy: RollingUpdate
@@ -77,6 +79,6 @@ podSecurityContext:
   fsGroup: 999
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
-# Must cover the handover (up to 30 seconds) and the final save.
+# Must cover the preStop hook (5 seconds), the handover (up to 30) and the final save.
 terminationGracePeriodSeconds: 300
 clusterDomain: cluster.local

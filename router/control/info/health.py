@@ -6,6 +6,7 @@ import math
 import time
 from typing import TYPE_CHECKING
 
+from actors.system.descriptors import clients_ceiling
 from router.common.info import Fields
 from router.control.clients.busy_scripts import SCRIPT, running
 from router.control.info.figures import Figures
@@ -35,6 +36,7 @@ def health(
             "requirepass_overridden",
             int(bool(config["requirepass"]) and acl.default.nopass and acl.default.enabled),
         ),
+        ("maxclients_ceiling", clients_ceiling(config.values)),
         *health_monitor.readiness,
     ]
     for script in running(figures.stats.supervisor.plan.page)[:1]:
@@ -44,6 +46,7 @@ def health(
             age = health_monitor.offsets.age_seconds(one.offset, time.monotonic())
             fields.append((f"replica_age{index}", f"ip={one.ip},port={one.port},seconds={age}"))
     if any(config[name] for name in SWITCHES):
-        for index, (name, end) in enumerate(endpoint.certificates.expiry_times.items()):
-            fields.append((f"certificate{index}", f"directive={name},expires_at={end}"))
+        for index, (name, expiry) in enumerate(endpoint.certificates.expiry_times.items()):
+            text = f"directive={name},lifetime={expiry.lifetime},expires_at={expiry.end}"
+            fields.append((f"certificate{index}", text))
     return fields

@@ -12,13 +12,17 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from actors.system import footprint
+from protocol.settings.eviction import eviction_policy
 from router.config import Config
+from router.config.auto_memory import is_automatic
 from router.control.topology.slot_migration.needs import TOLERANCE
 
 START_SECONDS: Final = 1
 BYTES_PER_SECOND: Final = 150 << 20
 KEYS_PER_SECOND: Final = 1_000_000
 """Typical rates for saving and then loading. The AOF is loaded once more, to divide it."""
+FILL_MAX: Final = 0.9
+"""The share of a lowered maxmemory that unevictable data may take, so that writes go on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,7 @@ def plan_restart(
     if count > config["shards"] and (steps := _make_room(config, resources, advised)):
         plan.refusal = f"{count} shards leave room for {advised >> 20} MB of data"
         plan.steps += steps
-        if advised > resources.growth:
+        if advised > resources.growth and not is_automatic(config):
             settings += f" and 'maxmemory {advised >> 20}mb'"
     disk = footprint.snapshot_disk_bytes(resources.used)
     if config["appendonly"]:
@@ -91,9 +95,27 @@ def _make_room(config: Config, resources: Resources, advised: int) -> list[str]:
     steps, maxmemory = [], config["maxmemory"]
     needed = (resources.used + resources.growth) / (1 + TOLERANCE)
     outgrows = resources.growth and maxmemory < min(needed, advised)
-    if maxmemory > advised or (maxmemory and outgrows):
-        steps.append(f"Run 'shardctl config set maxmemory {advised >> 20}mb'.")
+    if is_automatic(config):  # it follows the count, but only after the restart
+        lowers = needed > advised and eviction_policy(config.values) != "noeviction"
+    else:
+        lowers = maxmemory > advised or bool(maxmemory and outgrows)
+    room = advised - resources.growth
+    goal = int(room * FILL_MAX)
+    if lowers and resources.used > goal and not config["maxmemory-policy"].startswith("allkeys"):
+        # This comes first, or the lower limit would make all writes fail.
+        if eviction_policy(config.values) == "noeviction":
+            what, needed = "used_memory is", 0
+        elif eviction_policy(config.values).startswith("allkeys"):
+            what = "mem_protected is"
+        else:
+            what = "the keys that cannot be evicted take"
+        steps.append(
+            f"Make sure that {what} at most {goal >> 20} MB, by deleting keys. If you cannot, "
+            "raise the memory limit instead of the next step."
+        )
+    if lowers:
+        then = ", and set it to 0 after the resize" * is_automatic(config)
+        steps.append(f"Run 'shardctl config set maxmemory {advised >> 20}mb'{then}.")
     if needed > advised:
-        goal = (advised - resources.growth) >> 20
-        steps.append(f"Delete or evict keys until used_memory is at most {goal} MB.")
+        steps.append(f"Delete or evict keys until used_memory is at most {room >> 20} MB.")
     return steps

@@ -11,15 +11,17 @@ from shardctl.diagnosis.checks import (
     load,
     memory,
     pressure,
+    refusals,
     security,
     serving,
     storage,
 )
 from shardctl.diagnosis.checks.model import Finding
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import Reading, Source, Unread
 
 CHECKS: Final = (
     *serving.CHECKS,
+    *refusals.CHECKS,
     *storage.CHECKS,
     *copies.CHECKS,
     *group.CHECKS,
@@ -43,13 +45,15 @@ class Diagnosis:
 
 
 def diagnose(reading: Reading) -> Diagnosis:
-    """Run every check whose sources could be read, and list the others as unchecked."""
+    """Run the checks. One that lacks an input is unchecked, but keeps its earlier findings."""
     result = Diagnosis()
     for check in CHECKS:
-        source = next((one for one in (Source.INFO, *check.needs) if one in reading.unread), None)
-        if source is None or reading.refusal.startswith(check.explains):
-            result.findings.extend(replace(one, name=check.name) for one in check.run(reading))
-        else:
-            result.unchecked[check.name] = f"Cannot read {source}: {reading.unread[source]}"
+        try:
+            if not reading.refusal.startswith(check.explains):
+                reading.require(Source.INFO, *check.needs)
+            for finding in check.run(reading):
+                result.findings.append(replace(finding, name=check.name))
+        except Unread as error:
+            result.unchecked[check.name] = str(error)
     result.findings.sort(key=lambda one: not one.is_wrong)
     return result

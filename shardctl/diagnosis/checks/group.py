@@ -11,7 +11,7 @@ from shardctl.diagnosis.checks.reading import Reading, Source
 
 READINESS: Final = {
     "impossible": "The group could not fail over now",
-    "degraded": "The group can fail over, but not every sentinel can take part",
+    "degraded": "The group can fail over, but is weakened",
     "unknown": "This server cannot tell whether the group could fail over",
 }
 
@@ -49,14 +49,15 @@ def noreplicas(reading: Reading) -> Iterator[Finding]:
 
 @check("failover", Source.HEALTH)
 def failover(reading: Reading) -> Iterator[Finding]:
-    """Some sentinels (warning) or most (critical) could not replace the primary"""
+    """Some sentinels are unfit (warning), or the primary's machine could not be replaced"""
     if (state := reading.info.get("failover_readiness", "")) in READINESS:
-        name = reading.settings.get("sentinel-group", "GROUP")
+        name = reading.label("sentinel-group", "GROUP")
         yield risk(
             f"{READINESS[state]}: {reading.info.get('failover_readiness_reason')}.",
             f"Start what is down. On each sentinel, check SENTINEL REPLICAS {name} and SENTINEL "
             f"CKQUORUM {name}. After a password change, run SENTINEL SET {name} auth-pass "
-            "PASSWORD there.",
+            f"PASSWORD there. After replacing a sentinel, run SENTINEL RESET {name} on the others, "
+            "30 seconds apart.",
             Level.CRITICAL if state == "impossible" else Level.WARNING,
         )
 
@@ -101,8 +102,9 @@ def drift(reading: Reading) -> Iterator[Finding]:
 def cluster(reading: Reading) -> Iterator[Finding]:
     """This node considers its cluster down"""
     if reading.count("cluster_down"):
+        known = reading.has(Source.CLUSTER) and reading.cluster
         yield wrong(
-            f"{reading.cluster.summary if reading.cluster else 'The cluster is down'}.",
+            f"{known.summary if known else 'The cluster is down'}.",
             "Commands fail with CLUSTERDOWN. Restart the failed nodes, and assign any free slots.",
         )
 

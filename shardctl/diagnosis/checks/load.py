@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardctl.common.render import number
+from shardctl.common.status import Process
 from shardctl.diagnosis.checks import worker_skew
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import NO_TREND, Reading, Source, Unread
 from shardctl.diagnosis.checks.shard_skew import SKEW_MIN, is_uneven_on_purpose, skews
 
 SLOW_SECONDS: Final = 86400
@@ -26,7 +27,8 @@ SHARE_MIN: Final = 0.9
 """After a complete resize, each shard has at least this much of an even share."""
 QUEUE_MB: Final = Limits(16, 48)
 SKEW: Final = Limits(SKEW_MIN, 3)
-SKEW_LABELS: Final = {"ops": "throughput", "memory": "data size", "keys": "key count"}
+SKEW_LABELS: Final = {"memory": "data", "keys": "keys"}
+SATURATED_PERCENT: Final = 80
 
 
 @check("queue", limits=QUEUE_MB)
@@ -43,33 +45,49 @@ def queue(reading: Reading) -> Iterator[Finding]:
 
 @check("skew", limits=SKEW)
 def skew(reading: Reading) -> Iterator[Finding]:
-    """One shard's throughput, data size or key count, divided by the average"""
-    shards = [
-        {"ops": one["ops_per_second"], "memory": one["used_memory"], "keys": one["keys"]}
-        for one in reading.status.shards
-    ]
-    if is_uneven_on_purpose(reading.status) or not (found := skews(shards)):
+    """A saturated shard's throughput, divided by its share. Uneven data is only advice"""
+    if is_uneven_on_purpose(status := reading.status):
         return
-    name, worst = max(found.items(), key=lambda item: item[1]["ratio"])
-    level, data = SKEW.level(worst["ratio"]), found.get("memory")
+    shards = [
+        {"ops": one["ops_per_second"], "memory": one["used_memory"], **one} for one in status.shards
+    ]
+    found = skews(shards)
     remedy = (
         "Look for large or hot keys with 'shardctl bigkeys' and 'shardctl hot', and for many keys "
-        "that share a hash tag. Otherwise run 'shardctl rebalance'."
+        "that share a hash tag. Otherwise run 'shardctl rebalance{}'."
     )
-    is_large = max(one["memory"] for one in shards) > UNEVEN_BYTES_MIN
-    if data and is_large and data["ratio"] > UNEVEN_FACTOR:
-        times = f"{data['ratio']:.1f} times as much data as the average shard"
-        yield risk(f"Shard {data['shard']} holds {times}.", remedy, level)
-    else:
-        times = f"{worst['ratio']:.1f} times the average {SKEW_LABELS[name]}"
-        yield note(f"Shard {worst['shard']} has {times}", remedy, level)
+    if (busy := found.pop("ops", None)) and _is_saturated(shards[busy["shard"]]):
+        yield note(
+            f"Shard {busy['shard']} is saturated, with {busy['ratio']:.1f} times its share of the "
+            "commands.",
+            remedy.format(" --by ops"),
+            SKEW.level(busy["ratio"]),
+        )
+    elif found:
+        name, worst = max(found.items(), key=lambda item: item[1]["ratio"])
+        data, is_large = found.get("memory"), max(x["memory"] for x in shards) > UNEVEN_BYTES_MIN
+        if data and is_large and data["ratio"] > UNEVEN_FACTOR:
+            times = f"{data['ratio']:.1f} times its share of the data"
+            yield advice(f"Shard {data['shard']} holds {times}.", remedy.format(""))
+        else:
+            times = f"{worst['ratio']:.1f} times its share of the {SKEW_LABELS[name]}"
+            yield note(f"Shard {worst['shard']} has {times}.", remedy.format(""), Level.ADVICE)
+    if len(shards) > 1 and any(one["ops"] is None for one in shards):
+        raise Unread(Source.TREND, NO_TREND)
+
+
+def _is_saturated(process: Process) -> bool:
+    return bool((process["cpu_percent"] or 0) >= SATURATED_PERCENT)
 
 
 @check("spread", limits=Limits(worker_skew.RATIO_MIN, math.inf))
 def spread(reading: Reading) -> Iterator[Finding]:
-    """Ratio of the most to the fewest connections of a worker, if they differ by 10 or more"""
+    """Ratio of a saturated worker's connections to the fewest, if they differ by 10 or more"""
     if found := worker_skew.find(reading.status):
-        yield risk(f"{found.describe()}.", worker_skew.ADVICE)
+        level = Level.WARNING if _is_saturated(found.most) else Level.ADVICE
+        yield risk(f"{found.describe()}.", worker_skew.ADVICE, level)
+        if found.most["cpu_percent"] is None:
+            raise Unread(Source.TREND, NO_TREND)
 
 
 @check("shape")

@@ -11,7 +11,7 @@ from shardctl.common.render import human, number
 from shardctl.common.status import parse_keyspace
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
 from shardctl.diagnosis.checks.pressure import data_remedy
-from shardctl.diagnosis.checks.reading import Reading
+from shardctl.diagnosis.checks.reading import Reading, Source
 
 NEARLY_FULL: Final = 0.9
 MAXMEMORY_PERCENT: Final = Limits(80, 95)
@@ -21,7 +21,13 @@ FRAGMENTATION: Final = Limits(1.5, 2)
 FRAGMENTED_BYTES_MIN: Final = 100 << 20
 WASTED_BYTES_MIN: Final = 256 << 20
 """Below the first size, the fragmentation ratio is meaningless. Below the second, it is no risk."""
-EVICTIONS_PER_SECOND: Final = Limits(1, 1000)
+MISS_PERCENT: Final = Limits(50, math.inf)
+THRASHING_PER_MINUTE_MIN: Final = 60
+"""With fewer evictions or misses than this, the share of misses says nothing about the size."""
+RESTART: Final = (
+    "Shards defragment in the background, but not inside large collections. If it stays, run "
+    "'shardctl restart shards', which keeps the data but pauses each shard while it reloads."
+)
 HOLDERS: Final = {
     "used_memory": ("data", ""),
     "mem_clients_normal": ("client buffers", "See 'shardctl clients --sort memory'."),
@@ -29,7 +35,7 @@ HOLDERS: Final = {
         "replication buffers",
         "Look for a slow replica in 'shardctl status', or lower repl-backlog-size.",
     ),
-    "mem_fragmentation_bytes": ("fragmentation", "Run MEMORY PURGE."),
+    "mem_fragmentation_bytes": ("fragmentation", RESTART),
     "mem_pubsub": ("subscriptions", "See CLIENT LIST TYPE pubsub."),
     "used_memory_vm_total": ("scripts", "Run SCRIPT FLUSH."),
 }
@@ -83,17 +89,14 @@ def memory(reading: Reading) -> Iterator[Finding]:
             MAXMEMORY_PERCENT.level(percent),
         )
     elif used >= limit * NEARLY_FULL and "errorstat_OOM" in reading.info:
-        evicts = reading.policy.startswith("allkeys") and reading.count("evicted_keys")
-        if evicts and used < limit / NEARLY_FULL:
-            return  # eviction keeps the limit, so the errors are from an earlier policy
-        earlier = reading.trend.earlier if reading.trend else {}
-        is_recent = earlier.get("errorstat_OOM") != reading.info["errorstat_OOM"]
-        yield wrong(
-            f"Writes were rejected: memory use is {human(used)} of {human(limit)} (maxmemory), "
-            f"and {reading.policy} found nothing to evict.",
-            remedy,
-            Level.CRITICAL if is_recent else Level.ADVICE,
-        )
+        if reading.status.replication.link or reading.count("mem_refusing_writes"):
+            return  # `undersized` and `pressure` explain these
+        if used >= limit / NEARLY_FULL or reading.increase("errorstat_OOM", "count"):
+            yield wrong(
+                f"Writes are rejected: memory use is {human(used)} of {human(limit)} (maxmemory), "
+                f"and {reading.policy} finds nothing to evict.",
+                remedy,
+            )
 
 
 @check("undersized", limits=REPLICA_PERCENT)
@@ -118,7 +121,7 @@ def buffers(reading: Reading) -> Iterator[Finding]:
     if reading.has_large_buffers:
         what = f"Client buffers take {human(reading.count('mem_clients_normal'))}."
         remedy = "See 'shardctl clients --sort memory'. maxmemory-clients limits them."
-        if client := reading.largest_client:
+        if reading.has(Source.CLIENTS) and (client := reading.largest_client):
             fields = (f"{x}={client[x]}" for x in ("id", "addr", "name", "cmd") if client.get(x))
             what += f" The largest, {human(int(client['tot-mem']))}, belongs to {' '.join(fields)}."
             remedy = f"If it has stopped reading, run CLIENT KILL ID {client['id']}. {remedy}"
@@ -127,7 +130,7 @@ def buffers(reading: Reading) -> Iterator[Finding]:
         yield note(
             f"Clients were disconnected to free their buffers (evicted_clients: {number(count)}).",
             "To see which, search the server log for 'Evicting client'.",
-            Level.WARNING if reading.increase("evicted_clients") else Level.ADVICE,
+            Level.ADVICE,  # `refused` has the recent ones
         )
 
 
@@ -195,21 +198,26 @@ def fragmentation(reading: Reading) -> Iterator[Finding]:
     if ratio >= FRAGMENTATION.warning and wasted >= FRAGMENTED_BYTES_MIN:
         yield (risk if wasted > WASTED_BYTES_MIN else note)(
             f"Memory is fragmented: resident memory is {ratio:.1f} times the dataset size.",
-            "Run MEMORY PURGE to return freed memory to the OS.",
+            RESTART,
             FRAGMENTATION.level(ratio),
         )
 
 
-@check("evictions", limits=EVICTIONS_PER_SECOND)
+@check("evictions", limits=MISS_PERCENT)
 def evictions(reading: Reading) -> Iterator[Finding]:
-    """Keys evicted per second, over the last minute"""
-    seconds = reading.trend.seconds if reading.trend else 0
-    rate = reading.increase("evicted_keys") / seconds if seconds > 0 else 0
-    if rate >= EVICTIONS_PER_SECOND.warning:
+    """Percentage of lookups that miss, while keys are evicted"""
+    if reading.per_minute(evicted := reading.increase("evicted_keys")) < THRASHING_PER_MINUTE_MIN:
+        return
+    hits, misses = reading.increase("keyspace_hits"), reading.increase("keyspace_misses")
+    percent = 100 * misses / max(hits + misses, 1)
+    if reading.per_minute(misses) >= THRASHING_PER_MINUTE_MIN and percent >= MISS_PERCENT.warning:
+        has_density = "eviction_policy" in reading.info and "density" not in reading.policy
         yield note(
-            f"Keys evicted per second: {rate:.0f}",
-            "The dataset has reached maxmemory. 'shardctl bigkeys' sums it by prefix.",
-            EVICTIONS_PER_SECOND.level(rate),
+            f"The cache is too small: {percent:.0f}% of the lookups missed {reading.window}, and "
+            f"{number(evicted)} keys were evicted.",
+            f"{_more_room(reading)}{', or try the policy allkeys-density' * has_density}. "
+            "'shardctl bigkeys' sums the data by prefix.",
+            Level.WARNING,
         )
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Literal, NamedTuple
 
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import Reading, Source, Unread
 
 
 class Level(IntEnum):
@@ -68,6 +68,19 @@ def note(what: str, remedy: str, level: Level) -> Finding:
     return Finding("note", what, remedy, level)
 
 
+def ranked(finding: Finding, level: Callable[[], Level]) -> Iterator[Finding]:
+    """Yield a finding about the past, at the level that the trend gives it.
+
+    Without the trend, yield it as it is, and then raise Unread.
+    """
+    try:
+        finding = replace(finding, level=level())
+    except Unread:
+        yield finding
+        raise
+    yield finding
+
+
 Function = Callable[[Reading], Iterator[Finding]]
 
 
@@ -75,7 +88,7 @@ Function = Callable[[Reading], Iterator[Finding]]
 class Check:
     name: str  # stable: users' alert rules and scripts depend on it
     run: Function  # its docstring goes into docs/reference/metrics.md
-    needs: tuple[Source, ...]  # beside INFO
+    needs: tuple[Source, ...]  # beside INFO, even if the check does not use them this time
     limits: Limits | None
     explains: tuple[str, ...]  # it also runs if INFO fails with an error that starts like this
 

@@ -1,15 +1,19 @@
-"""One reading of a server, the only input of the checks. The callers do the I/O."""
+"""One reading of a server, the only input of the checks. The callers do the I/O.
+
+Using a part that could not be read raises `Unread`, so no check can pass on a default value.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from shardctl.common import render
 from shardctl.common.client import ProtocolError, as_dict
 from shardctl.common.nodes import ClusterStatus, parse_cluster
-from shardctl.common.status import Status, parse_clients
+from shardctl.common.status import Status, parse_clients, parse_fields
 from shardctl.monitoring.slowlog import Entry, parse_entries
 
 CLIENT_BYTES_MIN: Final = 64 << 20
@@ -31,20 +35,43 @@ class Source(StrEnum):
     CLUSTER = "CLUSTER NODES"
     HOST = "the server's host"
     FILES = "the data files"
+    TREND = "the recent rates"
+
+
+PARTS: Final = {
+    "settings": Source.CONFIG,
+    "slow": Source.SLOWLOG,
+    "is_public": Source.ACL,
+    "largest_client": Source.CLIENTS,
+    "cluster": Source.CLUSTER,
+    "kernel_warnings": Source.HOST,
+    "file_problems": Source.FILES,
+}
+"""The fields of a reading that have a source of their own."""
+NO_TREND: Final = "there is no earlier reading"
+RATE_SECONDS_MIN: Final = 20
+"""A count from a shorter time is not extrapolated further, so that one event raises no alert."""
+
+
+class Unread(Exception):
+    """A check has used a part of the reading that is missing."""
+
+    def __init__(self, source: Source, reason: str) -> None:
+        super().__init__(f"Cannot read {source}: {reason}")
 
 
 @dataclass(frozen=True, slots=True)
 class Trend:
-    """What only a caller that watches the server knows."""
+    """An earlier reading, from which the checks tell current trouble from past trouble."""
 
-    earlier: Mapping[str, str]  # INFO, about a minute ago
+    earlier: Mapping[str, str]  # INFO, up to about a minute ago
     seconds: float  # since then
-    restarts: int  # of processes, in the last hour
+    restarts: int | None  # of processes, in the last hour; None if the caller cannot know
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, repr=False, eq=False)
 class Reading:
-    """A field is empty if its source is in `unread`."""
+    """Reading one of the PARTS raises Unread if its source is in `unread`."""
 
     now: float
     parsed: Status | None = None
@@ -58,6 +85,26 @@ class Reading:
     cluster: ClusterStatus | None = None
     kernel_warnings: list[str] = field(default_factory=list)
     file_problems: list[tuple[bool, str]] = field(default_factory=list)  # (is fatal, text)
+
+    if not TYPE_CHECKING:  # mypy would accept any attribute
+
+        def __getattribute__(self, name):
+            if name in PARTS:
+                self.require(PARTS[name])
+            return object.__getattribute__(self, name)
+
+    def require(self, *sources: Source) -> None:
+        """Raise Unread unless all these sources were read."""
+        for source in sources:
+            if source in self.unread:
+                raise Unread(source, self.unread[source])
+
+    def has(self, source: Source) -> bool:
+        return source not in self.unread
+
+    def label(self, directive: str, otherwise: str) -> str:
+        """Return a setting for a finding's text. No verdict may depend on it."""
+        return self.settings.get(directive, otherwise) if self.has(Source.CONFIG) else otherwise
 
     @classmethod
     def of(cls, now: float, status: Status, info: dict[str, str]) -> Reading:
@@ -86,7 +133,7 @@ class Reading:
 
     @property
     def directory(self) -> str:
-        return self.settings.get("dir", "the data directory")
+        return self.label("dir", "the data directory")
 
     @property
     def policy(self) -> str:
@@ -100,7 +147,9 @@ class Reading:
 
     @property
     def is_volatile(self) -> bool:
-        """Whether the server is known to have neither save points nor an AOF."""
+        """Whether the server has neither save points nor an AOF."""
+        if self.count("aof_enabled"):
+            return False
         return not self.settings.get("save") and self.settings.get("appendonly") == "no"
 
     @property
@@ -117,12 +166,34 @@ class Reading:
         """Return one INFO field as a percentage of another, or 0 if that is 0."""
         return 100 * self.count(part) / self.count(whole) if self.count(whole) else 0.0
 
-    def increase(self, name: str) -> int:
-        """Return a counter's increase over the last minute, or 0 without a trend."""
+    @property
+    def past(self) -> Trend:
+        """The trend. Raises Unread without one."""
         if self.trend is None:
+            raise Unread(Source.TREND, NO_TREND)
+        return self.trend
+
+    @property
+    def window(self) -> str:
+        """The time that `increase` covers, in words."""
+        return f"in the last {render.duration(max(round(self.past.seconds), 1))}"
+
+    def increase(self, name: str, part: str = "") -> int:
+        """Return the recent increase of a counter, or of `part` in a line of several.
+
+        Raises Unread without a trend, unless the counter is still 0.
+        """
+
+        def value(info: Mapping[str, str]) -> int:
+            return int(parse_fields(info.get(name, "")).get(part, 0) if part else info.get(name, 0))
+
+        if not (now := value(self.info)):
             return 0
-        now, before = self.count(name), int(self.trend.earlier.get(name, 0))
+        before = value(self.past.earlier)
         return now - before if now >= before else now  # CONFIG RESETSTAT
+
+    def per_minute(self, increase: int) -> float:
+        return increase and increase * 60 / min(max(self.past.seconds, RATE_SECONDS_MIN), 60)
 
     def questions(self) -> dict[Source, tuple[str, ...]]:
         """Return the commands whose replies complete this reading."""

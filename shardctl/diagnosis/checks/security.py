@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import ipaddress
+import math
 from collections.abc import Iterator
 from typing import Final
 
 from shardctl.common import render
 from shardctl.common.status import parse_fields, with_prefix
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, check, note, risk, wrong
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import RATE_SECONDS_MIN, Reading, Source
 
 DENIED: Final = Limits(10, 100)
-EXPIRY_WARNING_SECONDS: Final = 14 * 86400
-EXPIRY_CRITICAL_SECONDS: Final = 2 * 86400
+EXPIRY_SECONDS: Final = Limits(14 * 86400, 2 * 86400)
+EXPIRY_SHARE: Final = Limits(1 / 6, 1 / 20)
+"""Automatic renewal usually comes with a third of the lifetime left, or more."""
 
 
 @check("access", Source.CONFIG, Source.ACL)
@@ -47,27 +49,30 @@ def password(reading: Reading) -> Iterator[Finding]:
 @check("denied", limits=DENIED)
 def denied(reading: Reading) -> Iterator[Finding]:
     """Authentication failures in the last minute"""
-    if (count := reading.increase("acl_access_denied_auth")) >= DENIED.warning:
-        yield note(
-            f"Authentication failures in the last minute: {count}",
-            "Run ACL LOG to identify the clients.",
-            DENIED.level(count),
-        )
+    total, remedy = reading.count("acl_access_denied_auth"), "Run ACL LOG to identify the clients."
+    count = reading.increase("acl_access_denied_auth")
+    if (rate := reading.per_minute(count)) >= DENIED.warning:
+        yield note(f"Authentication failures {reading.window}: {count}", remedy, DENIED.level(rate))
+    elif total >= DENIED.warning and reading.past.seconds < RATE_SECONDS_MIN:
+        # So short a time can fall between two bursts.
+        yield note(f"Authentication failures since the start: {total}", remedy, Level.ADVICE)
 
 
 @check("certificate", Source.HEALTH)
 def certificate(reading: Reading) -> Iterator[Finding]:
-    """A loaded TLS certificate expires within 14 days (warning) or 2 days (critical)"""
+    """A certificate or its issuer has under 14 days and a sixth of its lifetime left"""
     for one in map(parse_fields, with_prefix(reading.info, "certificate").values()):
         name, left = one["directive"], int(one["expires_at"] - reading.now)
+        lifetime = one.get("lifetime", math.inf)  # 0.7.0 does not tell
         remedy = f"Renew it, and load it with 'shardctl config set {name} FILE'."
         if left <= 0:
             yield wrong(f"The certificate in {name} expired {render.duration(-left)} ago.", remedy)
-        elif left <= EXPIRY_WARNING_SECONDS:
+        elif left <= min(EXPIRY_SECONDS.warning, lifetime * EXPIRY_SHARE.warning):
+            is_urgent = left <= min(EXPIRY_SECONDS.critical, lifetime * EXPIRY_SHARE.critical)
             yield risk(
                 f"The certificate in {name} expires in {render.duration(left)}.",
                 remedy,
-                Level.CRITICAL if left <= EXPIRY_CRITICAL_SECONDS else Level.WARNING,
+                Level.CRITICAL if is_urgent else Level.WARNING,
             )
 
 

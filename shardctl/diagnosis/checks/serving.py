@@ -10,8 +10,18 @@ from shardctl.common.key_slots import SLOTS
 from shardctl.common.render import number
 from shardctl.common.replication import STUCK
 from shardctl.common.status import parse_indexes, parse_skipped_indexes, process_name
-from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.model import (
+    Finding,
+    Level,
+    Limits,
+    advice,
+    check,
+    note,
+    ranked,
+    risk,
+    wrong,
+)
+from shardctl.diagnosis.checks.reading import Reading, Source, Unread
 
 BUSY: Final = "BUSY "
 FULL: Final = "ERR max number of clients"
@@ -93,15 +103,19 @@ def processes(reading: Reading) -> Iterator[Finding]:
 @check("restarts", limits=RESTARTS)
 def restarts(reading: Reading) -> Iterator[Finding]:
     """Process restarts in the last hour"""
-    level = RESTARTS.level(reading.trend.restarts if reading.trend else 0)
-    for one in reading.status.processes:
-        if one.get("restarts") and (one["state"] not in ("stuck", "down") or level > Level.ADVICE):
+    recent = reading.trend.restarts if reading.trend else None
+    level = RESTARTS.level(recent or 0)
+    restarted = [one for one in reading.status.processes if one.get("restarts")]
+    for one in restarted:
+        if one["state"] not in ("stuck", "down") or level > Level.ADVICE:
             yield risk(
                 f"{process_name(one)} exited unexpectedly and was restarted "
                 f"(restarts: {one['restarts']}).",
                 "See the server log for the cause and any stack trace.",
                 level,
             )
+    if restarted and recent is None:
+        raise Unread(Source.TREND, "only the dashboard knows those of the last hour")
 
 
 @check("slots")
@@ -126,9 +140,16 @@ def loading(reading: Reading) -> Iterator[Finding]:
         )
 
 
-@check("paused", Source.HEALTH)
+@check("paused")
 def paused(reading: Reading) -> Iterator[Finding]:
-    """`CLIENT PAUSE` holds back writes"""
+    """`CLIENT PAUSE` or `FAILOVER` holds back writes"""
+    if (state := reading.info.get("master_failover_state", "no-failover")) != "no-failover":
+        yield risk(
+            f"FAILOVER holds back all writes until a replica has taken over ({state}).",
+            "If that lasts, the replica is stuck or far behind. Run FAILOVER ABORT.",
+        )
+        return
+    reading.require(Source.HEALTH)
     if seconds := reading.count("client_pause_seconds"):
         yield risk(
             f"CLIENT PAUSE holds back writes for another {render.duration(seconds)}.",
@@ -136,12 +157,21 @@ def paused(reading: Reading) -> Iterator[Finding]:
         )
 
 
+def _more_clients(reading: Reading) -> str:
+    files = "the open file limit ('ulimit -n', or LimitNOFILE in the systemd unit)"
+    if not (ceiling := reading.count("maxclients_ceiling")):
+        return f"Raise maxclients. If that is refused, raise {files} and restart the server."
+    if ceiling > reading.count("maxclients"):
+        return f"Raise maxclients, to at most {ceiling}."
+    return f"Raise {files}, which allows no more clients, and restart the server."
+
+
 @check("clients", limits=CLIENTS_PERCENT, explains=(FULL,))
 def clients(reading: Reading) -> Iterator[Finding]:
     """Percentage of `maxclients` used"""
     remedy = (
-        "Raise maxclients or use connection pooling. 'shardctl clients --sort idle' lists idle "
-        "connections."
+        f"{_more_clients(reading)} Or use connection pooling: 'shardctl clients --sort idle' lists "
+        "idle connections."
     )
     percent = reading.percent("connected_clients", "maxclients")
     if reading.refusal:
@@ -159,12 +189,12 @@ def clients(reading: Reading) -> Iterator[Finding]:
 def rejected(reading: Reading) -> Iterator[Finding]:
     """Connections rejected in the last minute"""
     if count := reading.count("rejected_connections"):
-        yield risk(
+        finding = advice(
             f"{number(count)} connections were rejected because maxclients "
             f"({number(reading.count('maxclients'))}) or the open file limit was reached.",
-            "Raise maxclients and the open file limit, or look for a leak with 'shardctl clients'.",
-            REJECTED.level(reading.increase("rejected_connections")),
+            f"{_more_clients(reading)} Or look for a leak with 'shardctl clients'.",
         )
+        yield from ranked(finding, lambda: REJECTED.level(reading.increase("rejected_connections")))
 
 
 @check("indexes")

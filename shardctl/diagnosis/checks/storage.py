@@ -44,7 +44,7 @@ def unloaded(reading: Reading) -> Iterator[Finding]:
 
 @check("files", Source.CONFIG, Source.FILES)
 def files(reading: Reading) -> Iterator[Finding]:
-    """The data files would not load"""
+    """The data files are missing or truncated, or would not load"""
     save = "BGREWRITEAOF" if reading.count("aof_enabled") else "BGSAVE"
     for is_fatal, text in reading.file_problems:
         if is_fatal:
@@ -58,7 +58,7 @@ def snapshot(reading: Reading) -> Iterator[Finding]:
     """The last snapshot failed"""
     if "shardis_merged_copy_status" in reading.info:
         yield wrong(
-            f"{reading.settings.get('dbfilename', 'dump.rdb')} could not be updated, so a copy of "
+            f"{reading.label('dbfilename', 'dump.rdb')} could not be updated, so a copy of "
             "it is not a current backup.",
             f"See the server log, and check free space in {reading.directory}. If you do not need "
             "that file, run 'shardctl config set rdb-merged-copy no'.",
@@ -97,8 +97,11 @@ def fsync(reading: Reading) -> Iterator[Finding]:
 @check("disk", Source.HEALTH, Source.DISK, limits=DISK_PERCENT)
 def disk(reading: Reading) -> Iterator[Finding]:
     """Percentage of the disk used, unless 10 GB are spare; or no room or right to save"""
-    if reading.is_volatile:
-        return
+    if (found := list(_disk_problems(reading))) and not reading.is_volatile:
+        yield from found
+
+
+def _disk_problems(reading: Reading) -> Iterator[Finding]:
     if reading.info.get("disk_writable") == "0":
         yield risk(
             f"The server cannot write to {reading.directory}, so the next save will fail.",

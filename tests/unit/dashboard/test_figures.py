@@ -142,7 +142,7 @@ def test_skew_is_called_out_from_1_4_of_the_mean_on() -> None:
         ({"memory": 990, "maxmemory": 1000}, {"memory": "critical"}),
         ({"memory": 990, "maxmemory": 1000, "policy": "allkeys-lru"}, {}),
         ({"rejected": 3}, {"rejected": "warning"}),
-        ({"evicted": 600}, {"evictions": "warning"}),
+        ({"evicted": 600}, {}),
         ({"saved": "err"}, {"snapshot": "critical"}),
         ({"queued": 20 << 20}, {"queue": "warning"}),
     ],
@@ -155,9 +155,10 @@ def test_a_figure_beyond_its_limit_is_told(
 
 def test_the_skew_alert_names_the_shard_and_what_is_skewed() -> None:
     now = look()
-    now.status.shards[1]["keys"] = 5000
+    now.status.shards[0].update(ops_per_second=0, cpu_percent=0)
+    now.status.shards[1].update(ops_per_second=5000, cpu_percent=99)
     (alert,) = alerts(now, now)
-    assert alert["text"] == "Shard 1 has 2.0 times the average key count"
+    assert alert["text"] == "Shard 1 is saturated, with 2.0 times its share of the commands"
 
 
 @pytest.mark.parametrize(
@@ -170,7 +171,7 @@ def test_the_skew_alert_names_the_shard_and_what_is_skewed() -> None:
 )
 def test_the_spread_alert_compares_the_workers_that_accept(other, state, text) -> None:
     now = look()
-    first = now.status.workers[0] | {"connections": 40}
+    first = now.status.workers[0] | {"connections": 40, "cpu_percent": 99}
     now.status.workers[:] = first, first | {"index": 1, "connections": other, "state": state}
     assert [one["text"] for one in alerts(now, now)] == ([text] if text else [])
 

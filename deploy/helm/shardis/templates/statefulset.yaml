@@ -102,6 +102,10 @@ spec:
             - {name: metrics, containerPort: 8379}
             {{- end }}
           resources: {{ toJson .Values.resources }}
+          # Keep accepting connections until every node has removed this pod from the Services.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           # A restart does not help a server that is loading or waiting for its role.
           startupProbe:
             exec: {command: [answers, --alive, /tmp/server.sock]}

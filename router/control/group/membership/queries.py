@@ -118,9 +118,14 @@ class Queries:
         primary, replicas = await self._ask(sentinel, ("MASTER", name), ("REPLICAS", name))
         return _pairs(primary), list(map(_pairs, replicas))
 
-    async def check_quorum(self, sentinel: Address) -> None:
-        """Raise QueryError unless a sentinel reaches enough others to authorize a failover."""
-        await self._ask(sentinel, ("CKQUORUM", self._config["sentinel-group"]))
+    async def check_quorum(self, sentinel: Address) -> int:
+        """Return how many sentinels this one reaches, with itself. Raises QueryError if too few."""
+        (reply,) = await self._ask(sentinel, ("CKQUORUM", self._config["sentinel-group"]))
+        return int(reply.split()[1])  # OK 3 usable Sentinels
+
+    async def machine_of(self, host: str) -> str:
+        """Return a host's IP address, or its name if that cannot be resolved."""
+        return await self._resolve(host) or host
 
     async def sentinel_id(self, sentinel: Address) -> str | None:
         with contextlib.suppress(QueryError):

@@ -1,8 +1,8 @@
-"""With min-sync-replicas, a failover needs every replica, and otherwise only one."""
+"""What a failover needs of the replicas and the sentinels."""
 
 import pytest
 
-from router.control.health.readiness import problem_of
+from router.control.health.readiness import Outlook, after_loss, problem_of
 
 
 @pytest.mark.parametrize(
@@ -13,3 +13,29 @@ def test_a_replica_that_is_down_prevents_only_an_election(flags, voters, is_read
     primary = {"flags": "master", "role-reported": "master", "num-slaves": "2"}
     replicas = [{"flags": one, "slave-priority": "100"} for one in ("slave", flags)]
     assert (problem_of(primary, replicas, voters) == "") == is_ready
+
+
+@pytest.mark.parametrize(
+    ("sentinels", "known", "quorum", "replicas", "candidates", "state"),
+    [
+        ("pqr", 3, 2, "qr", "qr", None),
+        ("pqr", 4, 2, "qr", "qr", "impossible"),  # a replaced sentinel is still counted
+        ("pqr", 3, 3, "qr", "qr", "impossible"),
+        ("pq", 3, 2, "qr", "qr", "impossible"),
+        ("qr", 3, 2, "qr", "qr", None),  # the primary's sentinel is the one that is down
+        ("ppq", 3, 2, "qr", "qr", "impossible"),
+        ("p", 1, 1, "qr", "qr", "impossible"),
+        ("pqr", 3, 2, "pq", "p", "impossible"),
+        ("pqrst", 5, 3, "qr", "qr", None),
+        ("xyz", 3, 2, "qr", "qr", None),
+        ("xyz", 4, 2, "qr", "qr", "degraded"),
+        ("p", 1, 1, "pp", "pp", None),  # all on one machine
+        ("ppp", 3, 2, "pp", "pp", None),
+        ("ppp", 4, 2, "pp", "pp", "impossible"),
+    ],
+)
+def test_the_rest_must_elect_and_promote(sentinels, known, quorum, replicas, candidates, state):
+    """Each letter is a machine, and the primary is on p. `sentinels` are those that answer."""
+    view = known, len(sentinels), quorum, "p", list(replicas), list(candidates)
+    loss = after_loss([Outlook(one, *view) for one in sentinels], list(sentinels))
+    assert (loss and loss[0]) == state

@@ -61,7 +61,7 @@ def test_the_screen_has_a_line_for_each_process() -> None:
     assert ["router", "up", "100", "0.0", "0", "8.8K"] in rows
     assert ["shard", "0", "up", "101", "0.0", "12,000", "1.0K", "8.8K", "3", "8,192", "0"] in rows
     assert ["worker", "0", "up", "103", "0.0", "0", "8.8K", "5", "0"] in rows
-    assert ["get", "1,200", "1.50"] in rows
+    assert ["get", "1,200", "1.50", "0"] in rows
 
 
 def test_the_limit_of_the_memory_is_shown_when_there_is_one() -> None:

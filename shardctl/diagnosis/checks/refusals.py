@@ -1,0 +1,86 @@
+"""Checks for refused commands and dropped clients, whatever the cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardctl.common.escaping import printable
+from shardctl.common.render import number
+from shardctl.common.status import with_prefix
+from shardctl.diagnosis.checks.model import Finding, Level, Limits, check, risk, wrong
+from shardctl.diagnosis.checks.reading import Reading
+
+PER_MINUTE: Final = 10
+CRITICAL_SHARE: Final = 0.1
+"""Refusals are an alert from that rate on, and critical from this share of all commands."""
+OTHER_SHARE: Final = 0.5
+"""Applications provoke errors such as ERR on purpose, so those count only from this share on."""
+SEE_OTHERS: Final = "The other findings and the server log say why."
+REMEDIES: Final = {
+    "NOPERM": "ACL LOG names the user and what it lacks. Grant that with ACL SETUSER.",
+    "NOAUTH": "Give the clients the password. 'shardctl clients' lists them.",
+    "OOM": "Free some memory or raise the limit. The checks memory and pressure say which.",
+    "READONLY": "This is a replica. Point the writers to the primary, or to primary-port.",
+    "MISCONF": "A save or an AOF write has failed. See the server log, and check the disk.",
+    "NOREPLICAS": "Bring a replica back. 'shardctl status' lists the connected ones.",
+    "MASTERDOWN": "Restore this replica's link, or set replica-serve-stale-data yes.",
+    "CROSSSLOT": "Give the keys of one command a hash tag, or use the server's main port.",
+    **dict.fromkeys(
+        ("BUSY", "CLUSTERDOWN", "DAMAGED", "LOADING", "NOPRIMARY", "STUCK"), SEE_OTHERS
+    ),
+}
+OTHER_REMEDY: Final = "INFO commandstats shows which, under failed_calls and rejected_calls."
+ROUTINE: Final = frozenset({"ASK", "BUSYGROUP", "EXECABORT", "MOVED", "NOSCRIPT", "WRONGPASS"})
+"""Codes that steer a client, that follow another error, or that the check `denied` covers."""
+PROBES: Final = (
+    *("ping:", "hello:", "info:", "config|get:", "slowlog|", "latency|", "acl|getuser:"),
+    *("acl|dryrun:", "client|list:", "cluster|info:", "cluster|nodes:"),
+)
+"""Monitoring sends these, and copes with NOPERM and NOAUTH."""
+DROPS: Final = {
+    "client_output_buffer_limit_disconnections": (
+        "client-output-buffer-limit",
+        "Make them read faster, or raise that limit.",
+    ),
+    "client_query_buffer_limit_disconnections": (
+        "client-query-buffer-limit",
+        "Make them send less at once, or raise that limit.",
+    ),
+    "evicted_clients": (
+        "maxmemory-clients or a lack of memory",
+        "Make them read faster, or provide more memory.",
+    ),
+}
+
+
+@check("refused", limits=Limits(PER_MINUTE, float("inf")))
+def refused(reading: Reading) -> Iterator[Finding]:
+    """Commands refused per minute, by cause (critical from 10% of all); or clients were dropped"""
+    window = reading.window
+    rejected = {
+        name: reading.increase(f"cmdstat_{name}", "rejected_calls")
+        for name in reading.status.commands
+    }
+    probes = sum(count for name, count in rejected.items() if f"{name}:".startswith(PROBES))
+    total = reading.increase("total_commands_processed") + sum(rejected.values())
+    for code in sorted(with_prefix(reading.info, "errorstat_").keys() - ROUTINE):
+        count = reading.increase(f"errorstat_{code}", "count")
+        count -= probes if code in ("NOAUTH", "NOPERM") else 0
+        if reading.per_minute(count) < PER_MINUTE:
+            continue
+        what = f"{number(count)} commands got {printable(code)} {window}."
+        if code in REMEDIES:
+            yield (wrong if count >= total * CRITICAL_SHARE else risk)(what, REMEDIES[code])
+        elif count >= total * OTHER_SHARE:
+            yield risk(what, OTHER_REMEDY, Level.WARNING)
+    for field, (cause, remedy) in DROPS.items():
+        if count := reading.increase(field):
+            were = "1 client was" if count == 1 else f"{number(count)} clients were"
+            yield risk(
+                f"{were} disconnected {window}, because of {cause}.",
+                f"The server log names them. {remedy}",
+            )
+
+
+CHECKS: Final = (refused,)
