@@ -245,6 +245,7 @@ def _memory(look: InfoSample) -> dict[str, Any]:
     """Return the memory pressure and the parts of the data. What does not apply is None."""
     info, has_cache = look.info, look.info.get("cache_databases")
     return {
+        "memory_uncounted": int(look.number("mem_not_counted_for_evict")),
         "memory_cached": int(look.number("mem_cached")) if has_cache else None,
         "memory_protected": int(look.number("mem_protected")) if has_cache else None,
         "memory_free": int(look.number("mem_free")) if "mem_free" in info else None,

@@ -47,7 +47,7 @@ const TILES = [
     more: dataParts,
     checks: ["memory", "undersized", "evictions"],
     // Eviction keeps a full cache within a few percent of its limit.
-    isHigh: (totals) => totals.memory_limit && totals.memory > totals.memory_limit * 1.1,
+    isHigh: (totals) => totals.memory_limit && totals.memory - totals.memory_uncounted > totals.memory_limit * 1.1,
   },
   {
     title: "Free memory", series: ["memory_free"], format: bytes,

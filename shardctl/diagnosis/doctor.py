@@ -96,7 +96,8 @@ def _examine_server(target: Target, sample_seconds: float) -> Report:
 def show_findings(findings: list[Finding]) -> None:
     for one in findings:
         click.secho(f"{one.kind:7}", nl=False, fg=COLOURS.get(one.kind))
-        click.echo(render.wrapped(f"{one.what} [{one.name}]" if one.name else one.what, 7))
+        level = f" ({one.level.name.lower()})" * (one.level >= Level.WARNING)
+        click.echo(render.wrapped(f"{one.what} [{one.name}]{level}" if one.name else one.what, 7))
         click.echo(" " * 7 + render.wrapped(one.remedy, 7) + "\n")
 
 

@@ -207,6 +207,22 @@ def test_a_phone_shows_alerts_first_and_a_bar_stays_in_its_cell(page: Page) -> N
     assert page.locator("#alerts").bounding_box()["y"] < page.locator("#tiles").bounding_box()["y"]
 
 
+def test_an_alert_has_the_width_marks_its_tile_and_links_to_its_entry(server, page: Page) -> None:
+    sign_in(page)
+    tile = page.locator(".tile", has_text="Data memory")
+    expect(tile).to_have_attribute("data-level", "good")
+    with server[0].client() as client:
+        client.pipeline([("AUTH", PASSWORD), ("CONFIG", "SET", "maxmemory", 1000)])
+        try:
+            expect(tile).to_have_attribute("data-level", "critical")
+            assert page.locator("#alerts").bounding_box()["width"] > SIZES["laptop"][0] * 0.9
+            with page.expect_popup() as opened:
+                page.locator("#alerts").get_by_role("link", name="memory", exact=True).click()
+            expect(opened.value.locator(":target")).to_contain_text("Warning at 80")
+        finally:
+            client.call("CONFIG", "SET", "maxmemory", 0)
+
+
 def test_big_and_hot_keys_are_two_tables_and_say_why_they_are_empty(page: Page) -> None:
     big = {"key": "big", "type": "string", "memory": 9, "length": 9, "db": 0, "slot": 1, "shard": 1}
     page.route("**/api/keys", lambda route: route.fulfill(json={"largest": [big], "busiest": []}))

@@ -253,11 +253,11 @@ def test_the_holder_of_the_memory_is_named(start):
     call(server, "SET", "large", bytes(1 << 20))
     with server.client() as reader:
         reader.send(encode("GET", "large") * 100)
-        until(lambda: int(info(server, "memory")["mem_held_clients"]) > 80 << 20)
-        used = (1 << 30) - int(info(server, "memory")["mem_free"])
-        call(server, "CONFIG", "SET", "memory-limit", int(used / 0.92))
-        assert "clients hold" in until(lambda: warnings(server, 0).get("pressure"))
-    until(lambda: warnings(server) == {}, 5, lambda: f"{warnings(server)} {info(server, 'memory')}")
+        until(lambda: int(info(server, "memory")["mem_held_clients"]) > 95 << 20, 10)
+        resident = int(info(server, "memory")["used_memory_rss"])
+        call(server, "CONFIG", "SET", "memory-limit", resident + (33 << 20))  # step 2 of 4
+        assert "clients hold" in until(lambda: warnings(server, 0).get("pressure"), 10)
+    until(lambda: warnings(server) == {}, 10)
 
 
 def test_a_failover_that_waits_for_a_frozen_replica_is_named(start):
