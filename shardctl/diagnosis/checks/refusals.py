@@ -67,11 +67,13 @@ def refused(reading: Reading) -> Iterator[Finding]:
     for code in sorted(with_prefix(reading.info, "errorstat_").keys() - ROUTINE):
         count = reading.increase(f"errorstat_{code}", "count")
         count -= probes if code in ("NOAUTH", "NOPERM") else 0
-        if reading.per_minute(count) < PER_MINUTE:
+        is_critical = count >= total * CRITICAL_SHARE
+        # A few stray refusals in a short window are not extrapolated.
+        if (reading.per_minute(count) if is_critical else count) < PER_MINUTE:
             continue
         what = f"{number(count)} commands got {printable(code)} {window}."
         if code in REMEDIES:
-            yield (wrong if count >= total * CRITICAL_SHARE else risk)(what, REMEDIES[code])
+            yield (wrong if is_critical else risk)(what, REMEDIES[code])
         elif count >= total * OTHER_SHARE:
             yield risk(what, OTHER_REMEDY, Level.WARNING)
     for field, (cause, remedy) in DROPS.items():

@@ -85,6 +85,14 @@ def test_both_sides_of_a_threshold(name, figures, level):
 
 
 @pytest.mark.parametrize(
+    ("count", "total", "expected"), [(4, 41, []), (3, 3, []), (4, 40, [Level.CRITICAL])]
+)
+def test_a_few_refusals_in_a_second_count_only_as_a_large_share(count, total, expected):
+    figures = f"errorstat_NOPERM:count={count} total_commands_processed:{total}"
+    assert levels(reading(figures, seconds=1), "refused") == expected
+
+
+@pytest.mark.parametrize(
     ("lifetime", "left", "level"),
     [
         (DAY, DAY // 6 + 1, None),
