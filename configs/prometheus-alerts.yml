@@ -16,6 +16,16 @@ groups:
           severity: critical
         annotations:
           summary: The metrics port does not respond.
+      - alert: ShardisNoServer
+        # By job, because replaced pods have new addresses, or none while they cannot start.
+        expr: (max by (job) (max_over_time(shardis_process_up[1d]))
+          or max by (job) (max_over_time(ALERTS{alertname="ShardisNoServer"}[1d]) and on (job) up))
+          unless on (job) redis_up
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No server of this job can be scraped.
       - alert: ShardisProcessDown
         expr: shardis_process_up == 0
         for: 2m
@@ -51,17 +61,54 @@ groups:
       - alert: ShardisMemoryNearlyFull
         expr: redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
           unless increase(redis_evicted_keys_total[1h]) > 0
+          unless shardis_cache_databases > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: Over 90% of maxmemory is used, and nothing is being evicted.
+      - alert: ShardisProtectedDataNearlyFull
+        expr: shardis_memory_protected_bytes / (redis_memory_max_bytes > 0) > 0.9
+          and shardis_cache_databases > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Data outside the cache databases takes over 90% of maxmemory.
+      - alert: ShardisMemoryPressure
+        expr: shardis_check{check="pressure"} >= 2
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The container or machine is running out of memory. Run shardctl doctor.
+      - alert: ShardisReplicaUndersized
+        expr: shardis_check{check="undersized"} >= 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A replica's maxmemory is too small for its primary's data.
       - alert: ShardisRejectingConnections
         expr: increase(redis_rejected_connections_total[5m]) > 0
         labels:
           severity: warning
         annotations:
           summary: Connections are being rejected. Check maxclients.
+      - alert: ShardisRefusingClients
+        expr: shardis_check{check="refused"} >= 2
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Commands are refused, or clients are dropped. Run shardctl doctor.
+      - alert: ShardisWritesPaused
+        expr: shardis_check{check="paused"} >= 2
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: CLIENT PAUSE or FAILOVER holds back all writes. Run shardctl doctor.
       - alert: ShardisSnapshotFailing
         expr: redis_rdb_last_bgsave_status == 0
         for: 5m
@@ -180,7 +227,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A TLS certificate expires within 14 days. Run shardctl doctor.
+          summary: A TLS certificate expires soon. Run shardctl doctor.
       - alert: ShardisDiskNearlyFull
         expr: shardis_check{check="disk"} >= 2
         for: 5m

@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import time
 from array import array
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dashboard.connection import Polls
 from protocol.slots import SLOTS
+from shardctl.common.escaping import printable
 from shardctl.common.status import (
     Process,
     Status,
@@ -19,6 +21,7 @@ from shardctl.common.status import (
     parse_fields,
     parse_info,
     status_from,
+    with_prefix,
 )
 from shardctl.diagnosis.checks.shard_skew import is_uneven_on_purpose, skews
 
@@ -31,6 +34,7 @@ SECTIONS: Final = (
 SLOT_LINE: Final = re.compile(r"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+)")
 PERCENTILES: Final = "latency_percentiles_usec_"
 COMMANDS_SHOWN: Final = 12
+ERROR_CODES_SHOWN: Final = 2
 
 Histogram = dict[float, int]
 """Call counts, keyed by the bucket's upper bound in microseconds."""
@@ -162,9 +166,13 @@ def shown(
             "memory_limit": status.maxmemory,
             "memory_resident": int(look.number("used_memory_rss")),
             "memory_machine": int(look.number("total_system_memory")),
+            **_memory(look),
             "clients": status.clients,
             "clients_limit": int(look.number("maxclients")),
             "blocked": int(look.number("blocked_clients")),
+            "errors": look.since(before, "total_error_replies") / seconds,
+            "error_codes": _error_codes(look, window),
+            "connections": look.since(before, "total_connections_received") / seconds,
             "received": look.since(before, "total_net_input_bytes") / seconds,
             "sent": look.since(before, "total_net_output_bytes") / seconds,
             "cpu": sum(one["cpu_percent"] or 0 for one in status.processes),
@@ -220,6 +228,30 @@ def percentiles_of(info: dict[str, str], command: str) -> dict[str, Any]:
     """Return a command's percentiles from INFO latencystats, keyed "p99" and so on."""
     text = info.get(PERCENTILES + command)
     return parse_fields(text) if text else {}
+
+
+def _error_codes(look: InfoSample, window: InfoSample) -> list[str]:
+    """Return the most frequent error codes since `window`."""
+    now, before = (
+        Counter(
+            {x: parse_fields(y)["count"] for x, y in with_prefix(one.info, "errorstat_").items()}
+        )
+        for one in (look, window)
+    )
+    return [printable(code) for code, _ in (now - before).most_common(ERROR_CODES_SHOWN)]
+
+
+def _memory(look: InfoSample) -> dict[str, Any]:
+    """Return the memory pressure and the parts of the data. What does not apply is None."""
+    info, has_cache = look.info, look.info.get("cache_databases")
+    return {
+        "memory_uncounted": int(look.number("mem_not_counted_for_evict")),
+        "memory_cached": int(look.number("mem_cached")) if has_cache else None,
+        "memory_protected": int(look.number("mem_protected")) if has_cache else None,
+        "memory_free": int(look.number("mem_free")) if "mem_free" in info else None,
+        "memory_pressure": info.get("mem_pressure"),
+        "memory_held": {name: int(size) for name, size in with_prefix(info, "mem_held_").items()},
+    }
 
 
 def _process(process: Process) -> dict[str, Any]:

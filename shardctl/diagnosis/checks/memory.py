@@ -2,30 +2,40 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
 from actors.system.footprint import advised_maxmemory, maxmemory_advice, replication_bytes
 from shardctl.common.render import human, number
+from shardctl.common.status import parse_keyspace
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
-from shardctl.diagnosis.checks.reading import Reading
+from shardctl.diagnosis.checks.pressure import data_remedy
+from shardctl.diagnosis.checks.reading import Reading, Source
 
 NEARLY_FULL: Final = 0.9
 MAXMEMORY_PERCENT: Final = Limits(80, 95)
+REPLICA_PERCENT: Final = Limits(110, math.inf)
 RESIDENT_PERCENT: Final = Limits(80, 90)
 FRAGMENTATION: Final = Limits(1.5, 2)
 FRAGMENTED_BYTES_MIN: Final = 100 << 20
 WASTED_BYTES_MIN: Final = 256 << 20
 """Below the first size, the fragmentation ratio is meaningless. Below the second, it is no risk."""
-EVICTIONS_PER_SECOND: Final = Limits(1, 1000)
+MISS_PERCENT: Final = Limits(50, math.inf)
+THRASHING_PER_MINUTE_MIN: Final = 60
+"""With fewer evictions or misses than this, the share of misses says nothing about the size."""
+RESTART: Final = (
+    "Shards defragment in the background, but not inside large collections. If it stays, run "
+    "'shardctl restart shards', which keeps the data but pauses each shard while it reloads."
+)
 HOLDERS: Final = {
-    "used_memory": ("data", "Set or lower maxmemory. 'shardctl bigkeys' sums the data by prefix."),
+    "used_memory": ("data", ""),
     "mem_clients_normal": ("client buffers", "See 'shardctl clients --sort memory'."),
     "mem_total_replication_buffers": (
         "replication buffers",
         "Look for a slow replica in 'shardctl status', or lower repl-backlog-size.",
     ),
-    "mem_fragmentation_bytes": ("fragmentation", "Run MEMORY PURGE."),
+    "mem_fragmentation_bytes": ("fragmentation", RESTART),
     "mem_pubsub": ("subscriptions", "See CLIENT LIST TYPE pubsub."),
     "used_memory_vm_total": ("scripts", "Run SCRIPT FLUSH."),
 }
@@ -33,32 +43,75 @@ HOLDERS: Final = {
 HOLDER_SHARE_MIN: Final = 0.2
 
 
+def _unevictable(reading: Reading) -> tuple[int, str]:
+    """Return the bytes that no eviction can free, as far as INFO tells, and what they are."""
+    used, caches = reading.status.used_memory, reading.cache_databases
+    if reading.policy == "noeviction":
+        return used, "Memory use"
+    databases = parse_keyspace(reading.info).items()
+    has_ttls = any(one["expires"] for index, one in databases if not caches or index in caches)
+    if reading.policy.startswith("volatile") and not has_ttls:
+        return used, f"{reading.policy} has nothing to evict, and memory use"
+    return (reading.count("mem_protected"), "Protected data") if caches else (0, "")
+
+
+def _more_room(reading: Reading) -> str:
+    if reading.count("maxmemory_auto"):
+        return "Raise the memory limit, which maxmemory-auto follows"
+    return "Raise maxmemory"
+
+
+def _less_data(reading: Reading) -> str:
+    if reading.policy.startswith("volatile"):
+        return "use an allkeys-* policy: the volatile-* policies only evict keys with a TTL"
+    if reading.cache_databases:
+        return "delete or expire keys outside the cache-databases"
+    return "set TTLs, or let a cache be evicted with cache-databases or maxmemory-policy"
+
+
 @check("memory", limits=MAXMEMORY_PERCENT)
 def memory(reading: Reading) -> Iterator[Finding]:
-    """Percentage of `maxmemory` used, under `noeviction`; or nothing left to evict"""
-    used, limit, policy = reading.status.used_memory, reading.status.maxmemory, reading.policy
-    percent = reading.percent("used_memory", "maxmemory")
-    if policy == "noeviction" and percent >= MAXMEMORY_PERCENT.warning:
-        found = wrong if used >= limit else risk if used > limit * NEARLY_FULL else note
+    """Percentage of `maxmemory` that cannot be evicted; or eviction does not keep the limit"""
+    used, limit = reading.status.used_memory, reading.status.maxmemory
+    if not limit:
+        return
+    fixed, subject = _unevictable(reading)
+    remedy = (
+        f"{_more_room(reading)}, or {_less_data(reading)}. 'shardctl bigkeys' lists the largest "
+        "keys and prefixes."
+    )
+    if (percent := 100 * fixed / limit) >= MAXMEMORY_PERCENT.warning:
+        found = wrong if fixed >= limit else risk if fixed > limit * NEARLY_FULL else note
         yield found(
-            f"Memory use is {human(used)} of {human(limit)} (maxmemory). Writes are rejected at "
+            f"{subject} is {human(fixed)} of {human(limit)} (maxmemory). Writes are rejected at "
             "the limit.",
-            "Raise maxmemory, set TTLs, or choose a maxmemory-policy that evicts. 'shardctl "
-            "bigkeys' lists the largest keys and prefixes.",
+            remedy,
             MAXMEMORY_PERCENT.level(percent),
         )
-    elif limit and used >= limit * NEARLY_FULL and "errorstat_OOM" in reading.info:
-        evicts = policy.startswith("allkeys") and reading.count("evicted_keys")
-        if evicts and used < limit / NEARLY_FULL:
-            return  # eviction keeps the limit, so the errors are from an earlier policy
-        earlier = reading.trend.earlier if reading.trend else {}
-        is_recent = earlier.get("errorstat_OOM") != reading.info["errorstat_OOM"]
-        yield wrong(
-            f"Writes were rejected: memory use is {human(used)} of {human(limit)} (maxmemory), "
-            f"and {policy} found nothing to evict.",
-            "Raise maxmemory or use an allkeys-* policy. The volatile-* policies only evict keys "
-            "with a TTL.",
-            Level.CRITICAL if is_recent else Level.ADVICE,
+    elif used >= limit * NEARLY_FULL and "errorstat_OOM" in reading.info:
+        if reading.status.replication.link or reading.count("mem_refusing_writes"):
+            return  # `undersized` and `pressure` explain these
+        if used >= limit / NEARLY_FULL or reading.increase("errorstat_OOM", "count"):
+            yield wrong(
+                f"Writes are rejected: memory use is {human(used)} of {human(limit)} (maxmemory), "
+                f"and {reading.policy} finds nothing to evict.",
+                remedy,
+            )
+
+
+@check("undersized", limits=REPLICA_PERCENT)
+def undersized(reading: Reading) -> Iterator[Finding]:
+    """A replica's data as a percentage of its own `maxmemory`"""
+    status = reading.status
+    data = status.used_memory - reading.count("mem_not_counted_for_evict")
+    is_over = status.maxmemory and 100 * data >= REPLICA_PERCENT.warning * status.maxmemory
+    if status.replication.link and is_over:
+        refuses = _unevictable(reading)[0] >= status.maxmemory
+        yield risk(
+            f"This replica holds {human(data)} of its primary's data, but its maxmemory is "
+            f"{human(status.maxmemory)}. After a failover it would "
+            f"{'reject writes' if refuses else 'evict the difference'}.",
+            f"{_more_room(reading)}, to match the primary.",
         )
 
 
@@ -68,7 +121,7 @@ def buffers(reading: Reading) -> Iterator[Finding]:
     if reading.has_large_buffers:
         what = f"Client buffers take {human(reading.count('mem_clients_normal'))}."
         remedy = "See 'shardctl clients --sort memory'. maxmemory-clients limits them."
-        if client := reading.largest_client:
+        if reading.has(Source.CLIENTS) and (client := reading.largest_client):
             fields = (f"{x}={client[x]}" for x in ("id", "addr", "name", "cmd") if client.get(x))
             what += f" The largest, {human(int(client['tot-mem']))}, belongs to {' '.join(fields)}."
             remedy = f"If it has stopped reading, run CLIENT KILL ID {client['id']}. {remedy}"
@@ -77,24 +130,47 @@ def buffers(reading: Reading) -> Iterator[Finding]:
         yield note(
             f"Clients were disconnected to free their buffers (evicted_clients: {number(count)}).",
             "To see which, search the server log for 'Evicting client'.",
-            Level.WARNING if reading.increase("evicted_clients") else Level.ADVICE,
+            Level.ADVICE,  # `refused` has the recent ones
         )
+
+
+def _processes(reading: Reading) -> tuple[int, int, int]:
+    """Return the numbers of workers and shards, and the bytes of replication, for the advice."""
+    status = reading.status
+    backlog = {"repl-backlog-size": reading.count("repl_backlog_size")}
+    has_peers = status.replication.link or "sentinel_state" in reading.info
+    replication = replication_bytes({**backlog, "replicaof": has_peers})
+    return len(status.workers), len(status.shards), replication
+
+
+def _when_full(reading: Reading) -> str:
+    if "mem_pressure" in reading.info:
+        return (
+            "If memory runs out, clients are dropped and writes get OOM. Without a container "
+            "limit or memory-limit, or with memory-protection off, the kernel kills a process."
+        )
+    return "The kernel kills a process if memory runs out."
 
 
 @check("machine", limits=RESIDENT_PERCENT)
 def machine(reading: Reading) -> Iterator[Finding]:
-    """RSS of all processes as a percentage of system memory"""
+    """RSS as a percentage of system memory. With the advised `maxmemory`, only from 90"""
     percent = reading.percent("used_memory_rss", "total_system_memory")
     if percent < RESIDENT_PERCENT.warning:
         return
     resident, largest = reading.count("used_memory_rss"), max(HOLDERS, key=reading.count)
+    advised = advised_maxmemory(reading.count("total_system_memory"), *_processes(reading))
+    status = reading.status
+    is_bounded = 0 < status.maxmemory <= advised and status.used_memory * NEARLY_FULL <= advised
+    if largest == "used_memory" and is_bounded and percent < RESIDENT_PERCENT.critical:
+        return  # the advice lets a full server take this much
     label, remedy = HOLDERS[largest]
     if reading.count(largest) < resident * HOLDER_SHARE_MIN:
         remedy = "Provide more memory. 'shardctl status' shows what each process takes."
     yield note(
         f"RSS is {human(resident)}, {percent:.0f}% of the available memory, with "
         f"{human(reading.count(largest))} of {label}.",
-        f"The kernel kills a process if memory runs out. {remedy}",
+        f"{remedy or data_remedy(reading)} {_when_full(reading)}",
         RESIDENT_PERCENT.level(percent),
     )
 
@@ -103,18 +179,14 @@ def machine(reading: Reading) -> Iterator[Finding]:
 def unlimited(reading: Reading) -> Iterator[Finding]:
     """The dataset is large for its machine, and `maxmemory` is not set"""
     used, limit = reading.status.used_memory, reading.status.maxmemory
-    there = reading.count("total_system_memory")
-    counts = (
-        len(reading.status.workers),
-        len(reading.status.shards),
-        replication_bytes(reading.settings),
-    )
+    there, counts = reading.count("total_system_memory"), _processes(reading)
     if there and not limit and used > advised_maxmemory(there, *counts) / 2:
+        has_auto = "maxmemory_auto" in reading.info and advised_maxmemory(there, *counts)
         yield advice(
             f"The dataset uses {human(used)} of {human(there)} available, and maxmemory is not "
             "set.",
-            "The kernel will kill a process if memory runs out. "
-            + maxmemory_advice(there, *counts),
+            f"{_when_full(reading)} {maxmemory_advice(there, *counts)}"
+            + " Or let the server choose, with 'maxmemory-auto yes'." * bool(has_auto),
         )
 
 
@@ -126,22 +198,27 @@ def fragmentation(reading: Reading) -> Iterator[Finding]:
     if ratio >= FRAGMENTATION.warning and wasted >= FRAGMENTED_BYTES_MIN:
         yield (risk if wasted > WASTED_BYTES_MIN else note)(
             f"Memory is fragmented: resident memory is {ratio:.1f} times the dataset size.",
-            "Run MEMORY PURGE to return freed memory to the OS.",
+            RESTART,
             FRAGMENTATION.level(ratio),
         )
 
 
-@check("evictions", limits=EVICTIONS_PER_SECOND)
+@check("evictions", limits=MISS_PERCENT)
 def evictions(reading: Reading) -> Iterator[Finding]:
-    """Keys evicted per second, over the last minute"""
-    seconds = reading.trend.seconds if reading.trend else 0
-    rate = reading.increase("evicted_keys") / seconds if seconds > 0 else 0
-    if rate >= EVICTIONS_PER_SECOND.warning:
+    """Percentage of lookups that miss, while keys are evicted"""
+    if reading.per_minute(evicted := reading.increase("evicted_keys")) < THRASHING_PER_MINUTE_MIN:
+        return
+    hits, misses = reading.increase("keyspace_hits"), reading.increase("keyspace_misses")
+    percent = 100 * misses / max(hits + misses, 1)
+    if reading.per_minute(misses) >= THRASHING_PER_MINUTE_MIN and percent >= MISS_PERCENT.warning:
+        has_density = "eviction_policy" in reading.info and "density" not in reading.policy
         yield note(
-            f"Keys evicted per second: {rate:.0f}",
-            "The dataset has reached maxmemory. 'shardctl bigkeys' sums it by prefix.",
-            EVICTIONS_PER_SECOND.level(rate),
+            f"The cache is too small: {percent:.0f}% of the lookups missed {reading.window}, and "
+            f"{number(evicted)} keys were evicted.",
+            f"{_more_room(reading)}{', or try the policy allkeys-density' * has_density}. "
+            "'shardctl bigkeys' sums the data by prefix.",
+            Level.WARNING,
         )
 
 
-CHECKS: Final = (memory, buffers, machine, unlimited, fragmentation, evictions)
+CHECKS: Final = (memory, undersized, buffers, machine, unlimited, fragmentation, evictions)
