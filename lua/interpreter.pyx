@@ -95,6 +95,7 @@ cdef enum:
     GC_PAUSE = 150                  # percent: garbage is a third at most;
     GC_PAUSE_SMALL = 800            # of little memory more, as each collection looks at all of it
     SMALL_BYTES = 1 << 20
+    LARGE_BYTES = 8 << 20       # of garbage, which an idle interpreter must not keep
     STACK_BYTES_FIRST = 45 * 16     # of a new thread's stack: values of 16 bytes
     STACK_SPARE_BYTES = 512 * 16
     NOTED_WORDS_MAX = 32            # of a command that runs for long,
@@ -1060,7 +1061,7 @@ cdef int collect_protected(lua_State *L) noexcept:
 
 
 cdef void free_garbage(Machine *m) noexcept:
-    """Collect what an aborted script has left. Lua would wait until its heap has grown further."""
+    """Collect what a large or aborted script has left. Lua would wait until its heap has grown further."""
     m.exhausted = False
     m.bytes_max *= 2                # the collector itself may want some
     lua_cpcall(m.state, collect_protected, NULL)
@@ -1443,7 +1444,8 @@ cdef class Interpreter:
         if unlikely(m.moved_globals or m.stopped_gc):
             m.moved_globals = m.stopped_gc = False
             restore_interpreter(L)
-        if unlikely(m.exhausted or (m.ended and m.used > heap_bytes + <size_t>SMALL_BYTES)):
+        if unlikely(m.exhausted or (m.used > heap_bytes + <size_t>SMALL_BYTES and (
+                m.ended or m.used > 2 * heap_bytes + <size_t>LARGE_BYTES))):
             free_garbage(m)
         if unlikely(m.thrifty != (m.used > SMALL_BYTES)):
             m.thrifty = not m.thrifty
