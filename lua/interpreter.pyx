@@ -1061,7 +1061,7 @@ cdef int collect_protected(lua_State *L) noexcept:
 
 
 cdef void free_garbage(Machine *m) noexcept:
-    """Collect what a large or aborted script has left. Lua would wait until its heap has grown further."""
+    """Collect what a large or aborted script has left. Lua would wait for its heap to grow."""
     m.exhausted = False
     m.bytes_max *= 2                # the collector itself may want some
     lua_cpcall(m.state, collect_protected, NULL)

@@ -44,7 +44,7 @@ def _redacting() -> Iterator[None]:
     try:
         yield
     except click.ClickException as error:
-        error.message = without_user_info(error.message)
+        vars(error)["message"] = without_user_info(error.message)  # Click declares it final
         raise
 
 
