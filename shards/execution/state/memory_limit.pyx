@@ -469,7 +469,9 @@ cdef class MemoryLimit:
         keep_measuring(self)
         self._synchronize()
         cdef uint64_t evicted = self.evictor.evicted
+        cdef bint is_full = self.is_full    # an EXEC that waits for the router keeps its verdict
         self.make_room()
+        self.is_full = is_full
         if self.page is not None:
             publish_usage(self, self.evictor.evicted != evicted)
         return bool(self.unfinished)
@@ -478,6 +480,11 @@ cdef class MemoryLimit:
         """An estimate of the bytes that eviction can make fit. May be negative."""
         measure_expiring(self, WALKED_KEYS_MAX)
         return room_now(self) + <int64_t>(self.peers.evictable + evictable_bytes(self))
+
+    @property
+    def can_evict(self):
+        """Whether any shard has a key that the policy may evict."""
+        return self.peers.can_evict or self.evictor.evictable_keys() > 0
 
     def can_fit(self, size):
         """Whether eviction can make room for `size` bytes. O(keys that it would evict)

@@ -30,16 +30,13 @@ class BuildLimit:
     def is_exceeded(self, size: int, *, is_rebuild: bool) -> bool:
         """Whether memory is too short for builds of `size` bytes to continue.
 
-        Only a first build is subject to maxmemory, and only once eviction cannot make room.
+        Only a first build is subject to maxmemory, and only once nothing is left to evict. It grows
+        in small steps, so it needs no estimate of what eviction could free.
         """
         limit = self._limit
         needed = limit.maximum * HEADROOM_SHARE
         return bool(
-            not is_rebuild
-            and needed
-            and limit.room() < needed
-            and limit.room_after_eviction() < needed
-            and not limit.can_fit(int(needed))  # costlier, so it only confirms the estimate
+            not is_rebuild and needed and limit.room() < needed and not limit.can_evict
         ) or self._fills_container(size)
 
     def _fills_container(self, size: int) -> bool:
