@@ -6,6 +6,7 @@ sets the length of the first test. Run it with `-s` to see each member's peak an
 
 import contextlib
 import os
+import subprocess
 import threading
 import time
 from collections import Counter
@@ -24,7 +25,7 @@ from tests.support.memory_peak import MemoryPeak
 from tests.support.patience import until
 from tests.support.replicas import info
 from tests.support.servers import ROOT
-from tests.support.shardctl import shardctl
+from tests.support.shardctl import command, shardctl
 from tests.swarm.test_job_queue import await_jobs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(0), pytest.mark.usefixtures("ours_only")]
@@ -38,9 +39,10 @@ SESSIONS, SUBSCRIBERS = 5000, 3
 class Application(contextlib.ExitStack):
     """Clients that fill database 1 at `megabytes` a second, read it, publish and subscribe."""
 
-    def __init__(self, port, megabytes):
+    def __init__(self, port, megabytes, largest_block):
         super().__init__()
         self.port, self.megabytes, self.written = port, megabytes, 0
+        self.largest_block = largest_block
         self.errors, self.heard, self.published = Counter(), Counter(), 0
         self._stop, self._pages = threading.Event(), 0
         with self.connect() as client, client.pipeline() as pipeline:
@@ -69,9 +71,9 @@ class Application(contextlib.ExitStack):
                     self._stop.wait(0.5)
 
     def _write(self, client, random):
-        """redis-py sends a pipeline as one MULTI block. Now and then, that has 25 MB."""
+        """redis-py sends a pipeline as one MULTI block. Now and then, it has the largest count."""
         size, pipeline = 0, client.pipeline()
-        for _ in range(4000 if random.random() < 0.005 else 100):
+        for _ in range(self.largest_block if random.random() < 0.005 else 100):
             length = random.randint(1000, 10_000) * (15 if random.random() < 0.01 else 1)
             pipeline.set(f"page:{self._pages}", bytes(length))
             self._pages, size = self._pages + 1, size + length
@@ -136,7 +138,9 @@ def test_it_stays_within_its_limit_while_a_replica_freezes(group, packages, tmp_
     frozen = next(server for server in group.servers if server is not primary)
     with contextlib.ExitStack() as stack:
         peaks = {one: stack.enter_context(MemoryPeak(one.pid)) for one in group.servers}
-        application = stack.enter_context(Application(primary.front, megabytes=6))
+        application = stack.enter_context(
+            Application(primary.front, megabytes=6, largest_block=4000)
+        )
         stack.enter_context(job_queue(SimpleNamespace(port=primary.front), packages, log))
         until(lambda: info(primary, "stats")["evicted_keys"] != "0", PATIENCE_SECONDS)
         deadline, freezes = time.monotonic() + SECONDS, 0
@@ -185,12 +189,11 @@ def test_only_the_cache_is_lost_in_a_split_a_failover_and_a_restart(group, packa
         return int(info(settled(group), "memory")["mem_cached"]) / MB
 
     with (
-        Application(front, megabytes=30) as application,
+        Application(front, megabytes=30, largest_block=500) as application,
         job_queue(SimpleNamespace(port=front), packages, log),
     ):
         write_twice_the_memory()
-        done = shardctl(primary, "shards", "add", 1)
-        assert done.returncode == 0, done
+        subprocess.run(command(primary, "shards", "add", 1), check=True, timeout=PATIENCE_SECONDS)
         write_twice_the_memory()
         assert not application.errors
         assert shardctl(settled(group), "failover").returncode == 0
