@@ -20,6 +20,7 @@ from shardctl.diagnosis.checks.catalog import Diagnosis, diagnose
 from shardctl.diagnosis.checks.copies import ages
 from shardctl.diagnosis.checks.model import Finding, Level
 from shardctl.diagnosis.checks.reading import Reading, Source, Trend
+from shardctl.diagnosis.checks.refusals import needs_longer_sample
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 from shardctl.diagnosis.group_advice import advise, one_command
 from shardctl.diagnosis.host import examine_directory, read_host
@@ -28,6 +29,8 @@ from shardctl.diagnosis.size import is_large
 COLOURS: Final = {"error": "red", "risk": "yellow"}
 UNCHECKED_NAMES_MAX: Final = 12
 SAMPLE_SECONDS: Final = 1.0
+SAMPLES_MAX: Final = 15
+"""A sample is extended up to this many times while it has only a few refusals."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,12 +65,16 @@ def examine(client: Client, sample_seconds: float = 0) -> tuple[Reading, Diagnos
 
     Raises ServerError if INFO fails, and OSError.
     """
-    reading = _read(client)
-    if sample_seconds:
+    reading = earlier = _read(client)
+    for _ in range(SAMPLES_MAX if sample_seconds else 0):
         time.sleep(sample_seconds)
-        earlier, reading = reading, _read(client)
+        reading = _read(client)
         reading.trend = Trend(earlier.info, reading.status.taken - earlier.status.taken, None)
         add_rates(reading.status, earlier.status)
+        if reading.trend.seconds >= SAMPLES_MAX * SAMPLE_SECONDS or not needs_longer_sample(
+            reading
+        ):
+            break
     for source, words in reading.questions().items():
         try:
             reading.take(source, client.call(*words))

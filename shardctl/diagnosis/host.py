@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.storage import DIRECTORY_DELETED
 
 REPLACING: Final = (
     *("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled", "rdb_bgsave_in_progress"),
@@ -32,8 +33,13 @@ def read_host(reading: Reading, read_again: Callable[[], Reading]) -> None:
         reading.unread[Source.HOST] = "run 'shardctl doctor' there"
     reading.unread[Source.FILES] = "run 'shardctl doctor' on the server's host, as its user"
     with contextlib.suppress(OSError):
-        if (process / "cwd").readlink() == Path(reading.directory):
+        own = (process / "cwd").readlink()
+        if own == Path(reading.directory):
             _read_files(reading, read_again)
+        elif is_here and str(own) == f"{reading.directory} (deleted)":
+            del reading.unread[Source.FILES]
+            if not reading.is_volatile:
+                reading.file_problems = [(True, f"{reading.directory} {DIRECTORY_DELETED}")]
 
 
 def _kernel_warnings(reading: Reading) -> list[str]:

@@ -27,7 +27,8 @@ def losses(reading: Reading, names: Names) -> list[str]:
     if reading.count("aof_enabled"):
         return list(_aof_losses(reading, log_layout.place_of(directory), names))[:1]
     has_no_changes = reading.status.keys and not reading.count("rdb_changes_since_last_save")
-    is_loaded = has_no_changes and not reading.status.replication.link  # a sync needs no file
+    was_loaded = has_no_changes or reading.count("rdb_last_load_keys_loaded")
+    is_loaded = was_loaded and not reading.status.replication.link  # a sync needs no file
     if not (reading.count("rdb_saved_since_start") or is_loaded):
         return []
     if not reading.settings["save"]:  # it may have been saved only to be taken away

@@ -7,6 +7,7 @@ import os
 import re
 import resource
 import shutil
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -339,3 +340,50 @@ def test_the_steps_of_a_refused_restart_keep_writes_working(start):
     assert call(server, "SET", "a", 1) == OK
     assert as_json(server, "shards", "add", "--restart", "--yes")["shards"] == 2
     assert call(server, "SET", "a", 2) == OK
+
+
+def test_a_deleted_directory_is_reported_and_its_data_can_be_copied_out(start, tmp_path):
+    server = start("--appendonly yes")
+    assert call(server, "SET", "kept", "precious") == OK
+    os.rename(server.directory / "server.log", tmp_path / "server.log")
+    shutil.rmtree(server.directory)
+    server.directory.mkdir()
+    os.rename(tmp_path / "server.log", server.directory / "server.log")
+    assert "was deleted under the server" in warnings(server)["files"]
+    if shutil.which("redis-cli"):
+        copy = tmp_path / "copy.rdb"
+        subprocess.run(["redis-cli", "-p", str(server.port), "--rdb", copy], check=True, timeout=60)
+        assert b"precious" in copy.read_bytes()
+
+
+def test_a_snapshot_that_was_only_loaded_is_missed_too(start):
+    server = start()
+    assert call(server, "SET", "a", 1) == call(server, "SAVE") == OK
+    restart(server)
+    assert call(server, "CONFIG", "SET", "save", "3600 1") == OK
+    assert call(server, "SET", "b", 1) == OK
+    assert "files" not in warnings(server)
+    (server.directory / "dump.rdb").unlink()
+    assert "snapshot is missing" in warnings(server)["files"]
+
+
+@pytest.mark.parametrize(
+    ("options", "subject"),
+    [
+        (("--maxmemory-policy", "volatile-lru"), "Data without a TTL is"),
+        (("--cache-databases", "volatile-lru 1"), "Protected data is"),
+    ],
+)
+def test_one_key_with_a_ttl_does_not_hide_the_others(own_server, options, subject):
+    server = own_server(shards=1, workers=1, extra=("--maxmemory", "20mb", *options))
+    with server.client() as client:
+        client.pipeline([("SETEX", "a", 999, 1), *(("SET", n, VALUE) for n in range(1800))])
+    assert subject in warnings(server)["memory"]
+
+
+def test_advice_for_an_unlimited_server_would_not_stop_its_writes(start):
+    server = start("--memory-limit 240mb")
+    assert call(server, "SETRANGE", "large", 70 << 20, "x").startswith(b":")
+    (found,) = (one for one in diagnosis(server).findings if one.name == "unlimited")
+    assert "Provide more memory or delete keys first" in found.remedy
+    assert "maxmemory-auto" not in found.remedy

@@ -24,6 +24,7 @@ WASTED_BYTES_MIN: Final = 256 << 20
 MISS_PERCENT: Final = Limits(50, math.inf)
 THRASHING_PER_MINUTE_MIN: Final = 60
 """With fewer evictions or misses than this, the share of misses says nothing about the size."""
+MISSES_PER_EVICTION_MAX: Final = 2
 RESTART: Final = (
     "Shards defragment in the background, but not inside large collections. If it stays, run "
     "'shardctl restart shards', which keeps the data but pauses each shard while it reloads."
@@ -48,11 +49,15 @@ def _unevictable(reading: Reading) -> tuple[int, str]:
     used, caches = reading.status.used_memory, reading.cache_databases
     if reading.policy == "noeviction":
         return used, "Memory use"
-    databases = parse_keyspace(reading.info).items()
-    has_ttls = any(one["expires"] for index, one in databases if not caches or index in caches)
-    if reading.policy.startswith("volatile") and not has_ttls:
-        return used, f"{reading.policy} has nothing to evict, and memory use"
-    return (reading.count("mem_protected"), "Protected data") if caches else (0, "")
+    is_volatile, databases = reading.policy.startswith("volatile"), parse_keyspace(reading.info)
+    has_ttls = any(one["expires"] for at, one in databases.items() if not caches or at in caches)
+    if is_volatile and not has_ttls:
+        subject = f"{reading.policy} has nothing to evict, and memory use"
+        return used, "Protected data" if caches else subject
+    if not (caches or is_volatile):
+        return 0, ""
+    # An older server reports no mem_protected.
+    return reading.count("mem_protected"), "Protected data" if caches else "Data without a TTL"
 
 
 def _more_room(reading: Reading) -> str:
@@ -62,10 +67,12 @@ def _more_room(reading: Reading) -> str:
 
 
 def _less_data(reading: Reading) -> str:
-    if reading.policy.startswith("volatile"):
-        return "use an allkeys-* policy: the volatile-* policies only evict keys with a TTL"
+    is_volatile = reading.policy.startswith("volatile")
     if reading.cache_databases:
-        return "delete or expire keys outside the cache-databases"
+        inside = ", and give the keys inside them a TTL" * is_volatile
+        return f"delete or expire keys outside the cache-databases{inside}"
+    if is_volatile:
+        return "use an allkeys-* policy: the volatile-* policies only evict keys with a TTL"
     return "set TTLs, or let a cache be evicted with cache-databases or maxmemory-policy"
 
 
@@ -181,12 +188,19 @@ def unlimited(reading: Reading) -> Iterator[Finding]:
     used, limit = reading.status.used_memory, reading.status.maxmemory
     there, counts = reading.count("total_system_memory"), _processes(reading)
     if there and not limit and used > advised_maxmemory(there, *counts) / 2:
-        has_auto = "maxmemory_auto" in reading.info and advised_maxmemory(there, *counts)
+        advised = advised_maxmemory(there, *counts)
+        remedy = maxmemory_advice(there, *counts)
+        if advised and (fixed := _unevictable(reading)[0]) > advised * NEARLY_FULL:
+            remedy = (
+                f"Provide more memory or delete keys first: only {human(advised)} of maxmemory "
+                f"would be safe, but {human(fixed)} cannot be evicted, so writes would be rejected."
+            )
+        elif advised and "maxmemory_auto" in reading.info:
+            remedy += " Or let the server choose, with 'maxmemory-auto yes'."
         yield advice(
             f"The dataset uses {human(used)} of {human(there)} available, and maxmemory is not "
             "set.",
-            f"{_when_full(reading)} {maxmemory_advice(there, *counts)}"
-            + " Or let the server choose, with 'maxmemory-auto yes'." * bool(has_auto),
+            f"{_when_full(reading)} {remedy}",
         )
 
 
@@ -209,6 +223,8 @@ def evictions(reading: Reading) -> Iterator[Finding]:
     if reading.per_minute(evicted := reading.increase("evicted_keys")) < THRASHING_PER_MINUTE_MIN:
         return
     hits, misses = reading.increase("keyspace_hits"), reading.increase("keyspace_misses")
+    # A cache's miss is refilled, and evicts a key. Others come from polling a queue or a lock.
+    misses = min(misses, int(evicted * MISSES_PER_EVICTION_MAX))
     percent = 100 * misses / max(hits + misses, 1)
     if reading.per_minute(misses) >= THRASHING_PER_MINUTE_MIN and percent >= MISS_PERCENT.warning:
         has_density = "eviction_policy" in reading.info and "density" not in reading.policy

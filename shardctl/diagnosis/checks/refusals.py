@@ -35,9 +35,9 @@ ROUTINE: Final = frozenset({"ASK", "BUSYGROUP", "EXECABORT", "MOVED", "NOSCRIPT"
 """Codes that steer a client, that follow another error, or that the check `denied` covers."""
 PROBES: Final = (
     *("ping:", "hello:", "info:", "config|get:", "slowlog|", "latency|", "acl|getuser:"),
-    *("acl|dryrun:", "client|list:", "cluster|info:", "cluster|nodes:"),
+    *("acl|dryrun:", "client|list:", "cluster|info:", "cluster|nodes:", "client|setinfo:"),
 )
-"""Monitoring sends these, and copes with NOPERM and NOAUTH."""
+"""Monitoring or a client's handshake sends these, and copes with NOPERM and NOAUTH."""
 DROPS: Final = {
     "client_output_buffer_limit_disconnections": (
         "client-output-buffer-limit",
@@ -54,19 +54,32 @@ DROPS: Final = {
 }
 
 
-@check("refused", limits=Limits(PER_MINUTE, float("inf")))
-def refused(reading: Reading) -> Iterator[Finding]:
-    """Commands refused per minute, by cause (critical from 10% of all); or clients were dropped"""
-    window = reading.window
+def _refusals(reading: Reading) -> tuple[dict[str, int], int]:
+    """Return the recent errors by code, and the number of all recent commands."""
     rejected = {
         name: reading.increase(f"cmdstat_{name}", "rejected_calls")
         for name in reading.status.commands
     }
     probes = sum(count for name, count in rejected.items() if f"{name}:".startswith(PROBES))
-    total = reading.increase("total_commands_processed") + sum(rejected.values())
-    for code in sorted(with_prefix(reading.info, "errorstat_").keys() - ROUTINE):
-        count = reading.increase(f"errorstat_{code}", "count")
-        count -= probes if code in ("NOAUTH", "NOPERM") else 0
+    counts = {
+        code: reading.increase(f"errorstat_{code}", "count")
+        - probes * (code in ("NOAUTH", "NOPERM"))
+        for code in sorted(with_prefix(reading.info, "errorstat_").keys() - ROUTINE)
+    }
+    return counts, reading.increase("total_commands_processed") + sum(rejected.values())
+
+
+def needs_longer_sample(reading: Reading) -> bool:
+    """Return whether there were refusals, but too few to tell their rate."""
+    counts, _ = _refusals(reading)
+    return any(0 < counts.get(code, 0) < PER_MINUTE for code in REMEDIES)
+
+
+@check("refused", limits=Limits(PER_MINUTE, float("inf")))
+def refused(reading: Reading) -> Iterator[Finding]:
+    """Commands refused per minute, by cause (critical from 10% of all); or clients were dropped"""
+    window, (counts, total) = reading.window, _refusals(reading)
+    for code, count in counts.items():
         is_critical = count >= total * CRITICAL_SHARE
         # A few stray refusals in a short window are not extrapolated.
         if (reading.per_minute(count) if is_critical else count) < PER_MINUTE:

@@ -23,6 +23,9 @@ def _failed(reading: Reading, what: str) -> Finding:
     )
 
 
+DIRECTORY_DELETED: Final = "was deleted under the server, so the next start would lose the data"
+
+
 @check("unloaded")
 def unloaded(reading: Reading) -> Iterator[Finding]:
     """The start skipped a snapshot or an AOF that may be wanted"""
@@ -47,7 +50,13 @@ def files(reading: Reading) -> Iterator[Finding]:
     """The data files are missing or truncated, or would not load"""
     save = "BGREWRITEAOF" if reading.count("aof_enabled") else "BGSAVE"
     for is_fatal, text in reading.file_problems:
-        if is_fatal:
+        if text.endswith(DIRECTORY_DELETED):
+            yield wrong(
+                f"{text}.",
+                "Do not restart. Copy the data out with 'redis-cli --rdb FILE', or fail over to a "
+                "replica.",
+            )
+        elif is_fatal:
             yield wrong(f"{text}.", f"Run {save} to write new files before a restart.")
         else:
             yield risk(f"{text}.", "This affects the next start.")

@@ -27,6 +27,8 @@ OPERATIONAL = (
 ENCODING = "hll-sparse-max-bytes"
 CHOSEN = {
     "maxmemory": 1 << 40,
+    "cache-databases": "allkeys-density 1",
+    "maxmemory-policy": "noeviction",  # as cache-databases requires
     "bf-error-rate": "0.2",
     "cf-initial-size": 64,
     "latency-tracking-info-percentiles": "50",

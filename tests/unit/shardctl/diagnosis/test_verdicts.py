@@ -63,6 +63,8 @@ def test_a_missing_source_changes_no_verdict_but_leaves_it_open(source, is_cache
         ("refused", "errorstat_READONLY:count=10 total_commands_processed:100", Level.CRITICAL),
         ("refused", "errorstat_NOPERM:count=30 cmdstat_config|get:rejected_calls=30", None),
         ("refused", "errorstat_NOAUTH:count=30 cmdstat_ping:rejected_calls=30", None),
+        ("refused", "errorstat_NOPERM:count=30 cmdstat_client|setinfo:rejected_calls=30", None),
+        ("evictions", "evicted_keys:100 keyspace_hits:500 keyspace_misses:99999", None),
         ("refused", "errorstat_MOVED:count=99 errorstat_NOSCRIPT:count=99", None),
         ("refused", "errorstat_ERR:count=49 total_commands_processed:100", None),
         ("refused", "errorstat_ERR:count=50 total_commands_processed:100", Level.WARNING),
