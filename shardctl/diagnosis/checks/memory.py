@@ -228,12 +228,13 @@ def evictions(reading: Reading) -> Iterator[Finding]:
     percent = 100 * misses / max(hits + misses, 1)
     if reading.per_minute(misses) >= THRASHING_PER_MINUTE_MIN and percent >= MISS_PERCENT.warning:
         has_density = "eviction_policy" in reading.info and "density" not in reading.policy
+        is_shared = bool(reading.cache_databases)  # the counters include the other databases
         yield note(
-            f"The cache is too small: {percent:.0f}% of the lookups missed {reading.window}, and "
-            f"{number(evicted)} keys were evicted.",
+            f"The cache {'may be' if is_shared else 'is'} too small: {percent:.0f}% of the lookups "
+            f"missed {reading.window}, and {number(evicted)} keys were evicted.",
             f"{_more_room(reading)}{', or try the policy allkeys-density' * has_density}. "
             "'shardctl bigkeys' sums the data by prefix.",
-            Level.WARNING,
+            Level.ADVICE if is_shared else Level.WARNING,
         )
 
 

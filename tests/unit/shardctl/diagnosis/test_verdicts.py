@@ -76,6 +76,7 @@ def test_a_missing_source_changes_no_verdict_but_leaves_it_open(source, is_cache
         ("denied", "acl_access_denied_auth:10", Level.WARNING),
         ("evictions", "evicted_keys:99999 keyspace_hits:101 keyspace_misses:100", None),
         ("evictions", "evicted_keys:60 keyspace_hits:100 keyspace_misses:100", Level.WARNING),
+        ("evictions", "evicted_keys:99 keyspace_misses:99 cache_databases:1", Level.ADVICE),
         ("evictions", "evicted_keys:59 keyspace_misses:100", None),
         ("evictions", "evicted_keys:99999 keyspace_misses:59", None),
         ("paused", "master_failover_state:no-failover", None),
