@@ -201,6 +201,11 @@ def test_only_the_cache_is_lost_in_a_split_a_failover_and_a_restart(group, packa
         primary.start(wait=False)
         assert settled(group) is not primary
         write_twice_the_memory()
-        assert set_limit(640) - set_limit(512) == pytest.approx(128 * 0.8, abs=15)
+        larger = set_limit(640)
         assert not [error for error in application.errors if "OutOfMemory" in error]
+        # This is below what the server uses, so it refuses writes until it has evicted enough.
+        assert larger - set_limit(512) == pytest.approx(128 * 0.8, abs=15)
+        before = application.errors.copy()
+        write_twice_the_memory()
+        assert application.errors == before
         print(f"\n{application.written >> 20} MB written; {application.errors}")
