@@ -34,6 +34,8 @@ STALE_SECONDS: Final = 0.15
 WINDOW_SECONDS: Final = 0.02
 BUSY_SHARE: Final = 0.3
 """A shard is busy if it spends this share of a window on anything but background work."""
+SERVER_BUSY_SHARE: Final = 0.4
+"""On two cores, 5,000 requests a second take up to a third, and saturating clients nearly half."""
 SERVER_WINDOW_SECONDS: Final = 0.03
 SERVER_BUSY_SECONDS: Final = 0.25
 """How long a busy window of the whole server counts: its processes run in turns."""
@@ -48,7 +50,7 @@ class Demand:
     """Measures how much time the clients want, and divides the budget. The shard sets the probes.
 
     With a shard or more for each CPU, shards that each look idle can starve the workers. Then they
-    are also busy if clients use BUSY_SHARE of the server's CPUs.
+    are also busy if clients use SERVER_BUSY_SHARE of the server's CPUs.
     """
 
     def __init__(self) -> None:
@@ -68,7 +70,7 @@ class Demand:
         if self.shards < self.cpus:
             return False
         used = self._server.share(now, self._server_seconds) / self.cpus
-        if used >= BUSY_SHARE:
+        if used >= SERVER_BUSY_SHARE:
             self._server_busy_until = now + SERVER_BUSY_SECONDS
         is_probing = used >= ACTIVE_SHARE and now % PROBE_PERIOD_SECONDS < PROBE_SECONDS
         return is_probing or now < self._server_busy_until

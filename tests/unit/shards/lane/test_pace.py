@@ -10,6 +10,7 @@ from shards.lane.pace import (
     BUDGET,
     BUSY_SHARE,
     PROBE_SECONDS,
+    SERVER_BUSY_SHARE,
     SHARE,
     SLICE_SECONDS_MAX,
     STALE_SECONDS,
@@ -135,9 +136,9 @@ def test_a_task_without_a_backlog_takes_nothing_from_the_budget(monkeypatch):
 @pytest.mark.parametrize(
     ("shards", "cpus", "workers_use", "busy"),
     [
-        (4, 2, 2 * BUSY_SHARE + 0.05, 1),
-        (2, 2, 2 * BUSY_SHARE + 0.05, 1),
-        (4, 2, 2 * BUSY_SHARE - 0.05, PROBE_SECONDS),
+        (4, 2, 2 * SERVER_BUSY_SHARE + 0.05, 1),
+        (2, 2, 2 * SERVER_BUSY_SHARE + 0.05, 1),
+        (4, 2, 2 * SERVER_BUSY_SHARE - 0.05, PROBE_SECONDS),
         (4, 2, 2 * ACTIVE_SHARE - 0.01, 0),
         (3, 8, 7, 0),  # these workers may be busy-polling, and the shards cannot starve them
     ],
