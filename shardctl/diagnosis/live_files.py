@@ -27,7 +27,9 @@ def losses(reading: Reading, names: Names) -> list[str]:
     if reading.count("aof_enabled"):
         return list(_aof_losses(reading, log_layout.place_of(directory), names))[:1]
     has_no_changes = reading.status.keys and not reading.count("rdb_changes_since_last_save")
-    was_loaded = has_no_changes or reading.count("rdb_last_load_keys_loaded")
+    # A restarted shard may have loaded a temporary file instead.
+    is_first_load = all(shard.get("epoch") == 1 for shard in reading.status.shards)
+    was_loaded = has_no_changes or (is_first_load and reading.count("rdb_last_load_keys_loaded"))
     is_loaded = was_loaded and not reading.status.replication.link  # a sync needs no file
     if not (reading.count("rdb_saved_since_start") or is_loaded):
         return []

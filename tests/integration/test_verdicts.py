@@ -387,3 +387,10 @@ def test_advice_for_an_unlimited_server_would_not_stop_its_writes(start):
     (found,) = (one for one in diagnosis(server).findings if one.name == "unlimited")
     assert "Provide more memory or delete keys first" in found.remedy
     assert "maxmemory-auto" not in found.remedy
+
+
+def test_restarted_shards_miss_no_snapshot_that_was_never_saved(start):
+    server = start()
+    assert call(server, "CONFIG", "SET", "save", "3600 1") == call(server, "SET", "a", 1) == OK
+    assert shardctl(server, "restart", "shards").returncode == 0
+    assert "files" not in warnings(server)
