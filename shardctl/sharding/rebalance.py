@@ -7,6 +7,7 @@ import math
 import time
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -114,13 +115,17 @@ def _slot_stats(client: Client) -> dict[int, dict[str, Any]]:
 
 
 def take_plan(
-    client: Client, by: str, weights: Sequence[str] = (), threshold: float = THRESHOLD_PERCENT
+    client: Client,
+    by: str,
+    weights: Sequence[str] = (),
+    threshold: float = THRESHOLD_PERCENT,
+    keeps_placement: bool = False,
 ) -> tuple[Plan, Verdict]:
     """Measure each slot's load, and plan slot moves that balance the server's shards.
 
     `by` is the metric, such as "keys". `weights` are SHARD=WEIGHT strings, where weight 0 empties a
     shard. An imbalance of up to `threshold` percent is tolerated. Slots that cannot move are
-    left out of the plan.
+    left out of the plan. With `keeps_placement`, slots that are placed by load stay as they are.
     """
     from cluster.slot_map import owners_of  # deferred: it imports file I/O code
 
@@ -134,6 +139,8 @@ def take_plan(
         _apply_threshold(plan, shares, _tolerance(plan, by, threshold))
         return plan, take_verdict(client, plan) if plan.moves else {}
 
+    if keeps_placement and status.shape.get("busy_slots"):
+        return replace(make_plan(owners, loads, shares), moves=[]), {"placed_by_load": True}
     plan, verdict = attempt(())
     immovable = {int(slot): why for slot, why in verdict.get("immovable", {}).items()}
     if stay := [slot for slots, _, _ in plan.moves for slot in slots if slot in immovable]:
@@ -324,10 +331,8 @@ def rebalance(
     with Client(target) as client:
         if not dry_run:
             await_queued(client)  # they would invalidate the plan
-        plan, verdict = take_plan(client, by, weights, threshold)
         is_plain = click.get_current_context().get_parameter_source("by") is ParameterSource.DEFAULT
-        if is_plain and not weights and take_status(client).shape.get("busy_slots"):
-            plan.moves, verdict = [], {"placed_by_load": True}
+        plan, verdict = take_plan(client, by, weights, threshold, is_plain and not weights)
         if not approved(plan, verdict):
             return
         found = run(client, _wanted(plan), pace(max_rate, pipeline), quiet=as_json)
