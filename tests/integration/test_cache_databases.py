@@ -116,8 +116,8 @@ def test_uses_follow_their_keys_to_another_shard(own_server):
         assert write(server, 0, "cold", 2000) == {OK}
         assert shardctl(server, "shards", "add", 3).returncode == 0
         until(lambda: int(client.call("OBJECT", "IDLETIME", "cold1999")[1:]) >= 2)
-        assert client.call("CONFIG", "SET", "maxmemory", "7mb") == OK
-        until(lambda: sizes(server)[0] < 1700)
+        assert client.call("CONFIG", "SET", "maxmemory", "6mb") == OK
+        until(lambda: sizes(server)[0] < 1500)
         assert int(client.call("EXISTS", *hot)[1:]) > 490
 
 
