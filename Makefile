@@ -223,7 +223,8 @@ ASAN_UNIT ?= tests/property tests/sim/test_delegation.py \
 # Longest first, so that no core idles at the end.
 ASAN_SERVER ?= tests/differential/test_differential.py \
     $(addprefix tests/integration/,test_pipelines.py test_multi_shard.py test_scripts.py \
-    test_multi.py test_dump.py test_released.py) tests/differential/test_rdb_files.py
+    test_multi.py test_cached_pages.py test_dump.py test_released.py) \
+    tests/differential/test_rdb_files.py
 
 asan: asan-unit asan-server
 

@@ -3,7 +3,8 @@
 Contract
 1. A link is FIFO, loses nothing while both ends live, and delivers whole messages.
 2. `send` copies; `send_owned` takes the memory and calls `release(data, hint)` when it is done,
-   maybe in another thread. Neither ever blocks.
+   maybe in another thread. `send_lent` copies a message but for its loans, which it takes over and
+   releases in this thread. None of them ever blocks.
 3. `receive` gives one message or says that there is none. The message stays valid until
    `message_release`, or for good if it was moved into a Blob by its owner; that of a ZmtpLink at
    most until the next `receive`.
@@ -16,7 +17,7 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint64_t
 from libc.stdlib cimport free
 
-ctypedef void (*release_function)(void *data, void *hint) noexcept nogil
+from actors.ipc.loans cimport Loans, release_function
 
 
 # For `send_owned` of what lies in memory that malloc gave: `hint`.
@@ -36,6 +37,7 @@ cdef class Link:
     cdef readonly bint wakes        # its descriptor is readable as long as something is there
     cdef int send(self, const char *data, size_t n) except -1
     cdef int send_owned(self, char *data, size_t n, release_function release, void *hint) except -1
+    cdef int send_lent(self, char *data, size_t n, Loans *loans) except -1
     cdef bint receive(self, Message *message) except -1
     cdef void _hold(self, Message *message, bytes data) noexcept
 

@@ -11,6 +11,8 @@ from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint64_t
 
+from actors.ipc.loans cimport Loans, loans_fill
+
 cdef extern from "dlfcn.h" nogil:
     void *dlopen(const char *, int)
     void *dlsym(void *, const char *)
@@ -98,6 +100,10 @@ cdef class Link:
         self.send(data, n)
         release(data, hint)
         return 0
+
+    cdef int send_lent(self, char *data, size_t n, Loans *loans) except -1:
+        loans_fill(loans, data)
+        return self.send(data, n)
 
     cdef bint receive(self, Message *message) except -1:
         raise NotImplementedError

@@ -8,7 +8,8 @@ shared counter, and every shard admits its rounds by position (shards/execution/
 
 Nothing here blocks. If a worker stops in the middle of a round, a shard numbers the round for it
 and reads the message from the copy in the worker's outbox. A shard depends on the worker only for a
-message that is too large for the copy, or that is still queued behind a full socket.
+message that is too large for the copy or has loans, for which `add` is given no bytes, or that is
+still queued behind a full socket.
 
 Each shard has a row with every worker's last position for it, so it reads only the outboxes that
 concern it. The same mapping holds the counters that order pub/sub messages

@@ -22,22 +22,21 @@ from cpython.ref cimport Py_INCREF, PyObject
 from libc.errno cimport EAGAIN, ECONNRESET, EINTR, ENOBUFS, ENOMEM, EPIPE, errno
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memmove, memset
+from posix.uio cimport iovec
 
+from actors.ipc.loans cimport LOANS_MAX, Loan, Loans
 from actors.ipc.mailbox cimport Link, Message
-from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
+from actors.ipc.send_queue cimport (
+    SendQueue, queue_consume, queue_free, queue_is_whole, queue_lend, queue_peek,
+)
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport likely, unlikely
-
-cdef extern from "sys/uio.h" nogil:
-    struct iovec:
-        void *iov_base
-        size_t iov_len
 
 cdef extern from "sys/socket.h" nogil:
     struct msghdr:
         iovec *msg_iov
         size_t msg_iovlen
     ssize_t c_recv "recv"(int, void *, size_t, int)
-    ssize_t c_send "send"(int, const void *, size_t, int)
     ssize_t sendmsg(int, const msghdr *, int)
     int MSG_NOSIGNAL
     int MSG_DONTWAIT
@@ -82,6 +81,7 @@ cdef enum:
     LONG = 0x02
     SHORT_BYTES_MAX = 255               # of a message whose length takes one byte
     HEADER_BYTES_MAX = 9
+    PARTS_MAX = 2 * LOANS_MAX + 2       # of one write
 
 # Signature, version 3.1, mechanism, not as a server; a filler completes it.
 GREETING = (b"\xff" + bytes(8) + b"\x7f\3\1" + b"NULL" + bytes(17)).ljust(GREETING_BYTES, b"\0")
@@ -107,8 +107,29 @@ def trim_links():
     cdef ZmtpLink link
     while untrimmed:
         link = untrimmed.pop()
-        if link.output.used == 0:
-            buffer_free(&link.output)
+        if link.output.copied.used == 0:
+            queue_free(&link.output)
+
+
+cdef inline size_t write_header(uint8_t *header, size_t n) noexcept:
+    """Write the header of a message of n bytes, and return its size."""
+    cdef int i
+    if n <= SHORT_BYTES_MAX:
+        header[0] = 0
+        header[1] = <uint8_t>n
+        return 2
+    header[0] = LONG
+    for i in range(8):
+        header[1 + i] = <uint8_t>(<uint64_t>n >> (56 - 8 * i))
+    return HEADER_BYTES_MAX
+
+
+cdef inline ssize_t send_parts(int fd, iovec *parts, int count) noexcept:
+    cdef msghdr message
+    memset(&message, 0, sizeof(message))
+    message.msg_iov = parts
+    message.msg_iovlen = count
+    return sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT)
 
 
 class ProtocolError(ConnectionError):
@@ -141,8 +162,7 @@ cdef class ZmtpLink(Link):
     cdef Buffer input
     cdef size_t taken           # of `input`, by messages that were given out
     cdef uint64_t missing       # bytes of the message that has begun, where its length is known
-    cdef Buffer output          # what the socket has not taken yet
-    cdef size_t sent            # of `output`
+    cdef SendQueue output
 
     def __cinit__(self):
         self.timer = self.fd = self.descriptor = -1
@@ -165,7 +185,7 @@ cdef class ZmtpLink(Link):
         if self.timer >= 0:
             os.close(self.timer)
         buffer_free(&self.input)
-        buffer_free(&self.output)
+        queue_free(&self.output)
 
     def fileno(self):
         """Readable when `receive` has something to do; always the same descriptor.
@@ -177,7 +197,10 @@ cdef class ZmtpLink(Link):
     @property
     def buffer_bytes(self):
         """The memory allocated for input and output."""
-        return self.input.size + self.output.size
+        return self.input.size + self.output.copied.size + self.output.loans.size
+
+    def check(self):
+        assert queue_is_whole(&self.output)
 
     def join(self, int poll, uint64_t tag):
         """Be waited for in this epoll set, by events with this tag, and not by `fileno()`."""
@@ -309,49 +332,50 @@ cdef class ZmtpLink(Link):
         if self.socket is not None:
             self.socket.close()
             self.socket = None
-        buffer_free(&self.output)
+        queue_free(&self.output)
         return 0
 
     # -- sending
 
     cdef int send(self, const char *data, size_t n) except -1:
+        return self._send(data, n, NULL, 0)
+
+    cdef int send_lent(self, char *data, size_t n, Loans *loans) except -1:
+        cdef int count = loans.count
+        loans.count = 0
+        return self._send(data, n, loans.items, count)
+
+    cdef int _send(self, const char *data, size_t n, const Loan *loans, int loan_count) except -1:
         cdef uint8_t header[HEADER_BYTES_MAX]
-        cdef size_t header_bytes = 2
-        cdef iovec parts[2]
-        cdef msghdr message
+        cdef iovec parts[PARTS_MAX]     # the header, and then the message's own bytes and a loan
+        cdef size_t at = 0, skipped
         cdef ssize_t sent = 0
-        cdef int i
+        cdef int i, count = 2 * loan_count + 2
         global messages_sent
-        if unlikely(self.deaf):
-            return 0
-        messages_sent += 1
-        if likely(n > SHORT_BYTES_MAX):
-            header_bytes = HEADER_BYTES_MAX
-            header[0] = LONG
-            for i in range(8):
-                header[1 + i] = <uint8_t>(<uint64_t>n >> (56 - 8 * i))
-        else:
-            header[0] = 0
-            header[1] = <uint8_t>n
-        if likely(self.ready and self.output.used == 0):
-            parts[0].iov_base = header
-            parts[0].iov_len = header_bytes
-            parts[1].iov_base = <void *>data
-            parts[1].iov_len = n
-            memset(&message, 0, sizeof(message))
-            message.msg_iov = parts
-            message.msg_iovlen = 2
-            sent = sendmsg(self.fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT)
-            if likely(sent == <ssize_t>(header_bytes + n)):
+        parts[0] = iovec(&header[0], write_header(header, n))
+        for i in range(loan_count):
+            parts[2 * i + 1] = iovec(<char *>data + at, loans[i].offset - at)
+            parts[2 * i + 2] = iovec(loans[i].data, loans[i].size)
+            at = loans[i].offset + loans[i].size
+        parts[count - 1] = iovec(<char *>data + at, n - at)
+        messages_sent += not self.deaf
+        if likely(self.ready and self.output.copied.used == 0 and not self.deaf):
+            sent = send_parts(self.fd, parts, count)
+            if likely(sent == <ssize_t>(parts[0].iov_len + n) and loan_count == 0):
                 return 0
             if sent < 0:
-                if not self._is_heard():
-                    return 0
+                self._is_heard()
                 sent = 0
-        if <size_t>sent < header_bytes:
-            buffer_append(&self.output, header + sent, header_bytes - sent)
-            sent = header_bytes
-        buffer_append(&self.output, data + sent - header_bytes, n - (sent - header_bytes))
+        for i in range(count):
+            skipped = parts[i].iov_len if self.deaf else min(<size_t>sent, parts[i].iov_len)
+            sent -= skipped
+            if i == 0 or i % 2:
+                buffer_append(&self.output.copied, <char *>parts[i].iov_base + skipped,
+                              parts[i].iov_len - skipped)
+            elif skipped < parts[i].iov_len:
+                queue_lend(&self.output, loans[i // 2 - 1], skipped)
+            else:
+                loans[i // 2 - 1].release(parts[i].iov_base, loans[i // 2 - 1].hint)
         return self._wait_for_room()
 
     cdef bint _is_heard(self) except -1:
@@ -362,34 +386,26 @@ cdef class ZmtpLink(Link):
         if errno != EPIPE and errno != ECONNRESET:
             raise OSError(errno, os.strerror(errno), self.name)
         self.deaf = True
-        buffer_free(&self.output)
-        self.sent = 0
+        queue_free(&self.output)
         self._wait_for_room()
         return False
 
     cdef int _flush(self) except -1:
+        cdef iovec parts[PARTS_MAX]
         cdef ssize_t n
-        while self.sent < self.output.used:
-            n = c_send(self.fd, self.output.data + self.sent, self.output.used - self.sent,
-                       MSG_NOSIGNAL | MSG_DONTWAIT)
+        while self.output.copied.used:
+            n = send_parts(self.fd, parts, queue_peek(&self.output, parts, PARTS_MAX))
             if n < 0:
-                if not self._is_heard():
-                    return 0
-                break
-            self.sent += n
-        if self.sent == self.output.used:
-            self.sent = self.output.used = 0
-            if self.output.size > OUTPUT_KEEP_BYTES:
-                buffer_free(&self.output)
-            elif self.output.size:
-                untrimmed.add(self)
-        elif self.sent > self.output.used // 2:     # so that each byte is moved once or so
-            buffer_consume(&self.output, self.sent)
-            self.sent = 0
+                return self._wait_for_room() if self._is_heard() else 0
+            queue_consume(&self.output, n)
+        if self.output.copied.size > OUTPUT_KEEP_BYTES:
+            queue_free(&self.output)
+        elif self.output.copied.size:
+            untrimmed.add(self)
         return self._wait_for_room()
 
     cdef int _wait_for_room(self) except -1:
-        cdef bint waits = self.ready and self.output.used > 0
+        cdef bint waits = self.ready and self.output.copied.used > 0
         if self.fd >= 0 and waits != self.waits:
             self.waits = waits
             self._watch(self.fd, EPOLL_CTL_MOD, EPOLLIN | (EPOLLOUT if waits else 0))

@@ -14,6 +14,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport UINT64_MAX, uint64_t
 
+from actors.ipc.loans cimport Loans, loans_fill
 from actors.ipc.mailbox cimport Link, Message, release_function
 from persistence.aof.log cimport Log
 from protocol.native cimport likely
@@ -57,6 +58,14 @@ cdef class LoggedLink(Link):
             return self.send(data, n)
         finally:
             release(data, hint)
+
+    cdef int send_lent(self, char *data, size_t n, Loans *loans) except -1:
+        if self.log.settle() or self.waiting:
+            loans_fill(loans, data)
+            return self.send(data, n)
+        if self.census is not None:
+            self.census.before_reply()
+        return self.inner.send_lent(data, n, loans)
 
     cdef bint receive(self, Message *message) except -1:
         return self.inner.receive(message)

@@ -15,7 +15,7 @@ from libc.stdint cimport int32_t, int64_t, uint32_t, uint8_t
 from libc.string cimport memset
 from posix.strings cimport strncasecmp
 
-from protocol.buffer cimport buffer_append
+from protocol.buffer cimport buffer_append, buffer_reserve
 from protocol.envelope cimport CANCEL_ENDED, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.reply cimport Reply
@@ -44,6 +44,7 @@ from sessions.core.state cimport (
 cdef enum:
     LOGGED_INPUT_BYTES_MAX = 64
     CONGESTED_INPUT_BYTES_MAX = 65536   # read ahead for a full shard, which all its clients await
+    SPARE_INPUT_BYTES = 4096        # behind an incomplete large value
     WEIGHED_BYTES_MIN = 65536       # of input: a client with more is weighed before it is served
 
 cdef bytes EXEC_REFUSED = b"EXECABORT Transaction discarded because of: %b"
@@ -157,6 +158,9 @@ cdef class Session(ClientPushes):
         if likely(self.input.buffer.used == 0 and self.state == 0):
             self.dispatcher.parse(self, data, n, &consumed)
             if consumed < n and not self.state & (STATE_CLOSING | STATE_CLOSED):
+                if SPARE_INPUT_BYTES < self.wanted < n * 4:     # so that its rest does not move it
+                    buffer_reserve(
+                        &self.input.buffer, n - consumed + self.wanted + SPARE_INPUT_BYTES)
                 buffer_append(&self.input.buffer, data + consumed, n - consumed)
         elif not self.state & (STATE_CLOSING | STATE_CLOSED):
             buffer_append(&self.input.buffer, data, n)

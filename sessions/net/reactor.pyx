@@ -73,6 +73,8 @@ cdef enum:
     READ_BYTES = 65536
     TLS_HEADER_BYTES = 5
     TLS_RECORD_BYTES = 16384    # `TlsStream.receive` reads this much less than it is offered
+    DIRECT_READ_BYTES_MIN = 4096        # of a value's rest, which is then read into its buffer
+    READ_AHEAD_BYTES = 512              # for the options behind such a value
     LARGE_READ_BYTES_MAX = 1 << 20      # read at once of a large value
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
@@ -189,6 +191,14 @@ cdef inline bint may_be_lone_subscribe(Session session, char *data, size_t n) no
     if 7 < n and data[4] == c"$" and data[6] == c"\r" and data[5] != c"9":
         return False    # the name is too short, which spares most requests a second scan
     return session.first_subscribe(data, n) == n and session.dispatcher.scan.length == n
+
+
+cdef bint awaits_value(Session session) noexcept:
+    """Whether the next read would go straight into the buffer of a large value."""
+    return (
+        session.input.buffer.used and session.wanted > DIRECT_READ_BYTES_MIN
+        and session.state == 0 and armed_events(session) & EPOLLIN
+    )
 
 
 cdef int read_unix(Reactor reactor, Session session) except -1:
@@ -448,11 +458,12 @@ cdef class Reactor(Poller):
         cdef TlsStream tls = tls_of(self, session.fd)
         cdef bint is_apart = False
         cdef bint direct = (
-            session.input.buffer.used and session.wanted > READ_BYTES and session.state == 0
+            session.input.buffer.used and session.wanted > DIRECT_READ_BYTES_MIN
+            and session.state == 0 and (tls is None or session.wanted > READ_BYTES)
         )
         if unlikely(direct):
             # The rest of a large value goes straight after what is there of it.
-            size = session.wanted if session.wanted < LARGE_READ_BYTES_MAX else LARGE_READ_BYTES_MAX
+            size = min(session.wanted + <size_t>READ_AHEAD_BYTES, <size_t>LARGE_READ_BYTES_MAX)
             target = buffer_reserve(&session.input.buffer, size)
         elif session.transport is UNIX and self.unread is not None:
             return read_unix(self, session)
@@ -462,7 +473,10 @@ cdef class Reactor(Poller):
             is_apart, size = True, min(size, size_for_one_record(session.fd))
         if tls is None:
             n = receive_stamped(session.fd, target, size, &session.arrived_ns)
-            return self._take(session, target, n, direct)
+            self._take(session, target, n, direct)
+            if unlikely(n == READ_BYTES) and not direct and session.fd >= 0 and awaits_value(session):
+                return self._readable(session)  # while its beginning is in the CPU's cache
+            return 0
         n = tls.receive(target, size, &session.arrived_ns)
         if likely(n > 0):
             if unlikely(is_apart):

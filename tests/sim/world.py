@@ -221,6 +221,7 @@ class SimHost(Host):
             self.coordinator.part_bytes_max = options.part_bytes_max
         if options.bulk_bytes_max is not None:
             self.dispatcher.set_limits(options.bulk_bytes_max, 1 << 30)
+        self.dispatcher.lent_bytes_max = 68_000  # so that moderate values take both links
         held = worker.world.options.batch_bytes_kept_max
         if held is not None:
             self.dispatcher.batch_bytes_kept_max = held

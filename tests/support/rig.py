@@ -107,6 +107,7 @@ class Rig:
     def __init__(self, shards: int = 3) -> None:
         self.settings: dict[str, object] = {}
         self.dispatcher = WorkerDispatcher(TABLE, shards)
+        self.dispatcher.lent_bytes_max = 68_000  # so that moderate values take both links
         self.dispatcher.batch_bytes_kept_max = 0  # send on every tick; never delay a batch
         self.dispatcher.host = self
         self.script_homes: dict[int, Any] = {}

@@ -124,7 +124,7 @@ LONG = [
     *files("integration/search", "indexes settings tenants waits"),
     *files("integration", "released_interfaces"),
     *files("meta", "launcher"),
-    *files("integration", "busy_slots cache_databases memory_pressure"),
+    *files("integration", "busy_slots cache_databases cached_pages memory_pressure"),
     *files("checking", "slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),

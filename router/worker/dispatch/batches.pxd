@@ -7,6 +7,7 @@ order in which they are appended.
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memset
 
+from actors.ipc.loans cimport Loans
 from actors.ipc.page cimport SHARED_BUSY, atomic_load, page_shared
 from persistence.commit.journal cimport Journal
 from protocol.buffer cimport Buffer
@@ -40,6 +41,7 @@ cdef struct ShardState:
     GroupCommit group
     uint64_t messages           # statistics
     uint64_t commands
+    Loans loans                 # for the gaps in `batch`
 
 cdef class Batches(Dispatcher):
     cdef ShardState *shards             # owned, room for SHARDS_MAX
@@ -67,6 +69,9 @@ cdef class Batches(Dispatcher):
     # Append a run; `label` is read if its flags say that it is of a transaction.
     cdef int append(self, int32_t shard, const RunHeader *run, const TransactionHeader *label,
                     const CommandHeader *headers, const char *raw) except -1
+    # Give the run that was just appended, without bytes, these. They lie in `memory`, which is
+    # freed once they are sent. The batch must have room for a loan.
+    cdef void lend(self, int32_t shard, const char *raw, size_t size, char *memory) noexcept
     # Copy the run that was just appended to the journal, which must have room; where it is.
     cdef uint64_t journal_last_run(self, int32_t shard) noexcept
     # Have each EXEC route its commands again, as they were queued under another topology.

@@ -6,6 +6,8 @@ from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
+from actors.ipc.loans cimport Loan, loans_add, loans_release
+from actors.ipc.mailbox cimport release_memory
 from actors.ipc.page cimport (
     PROCESS_SCRIPT, SCRIPT_RUNS, SHARDS_MAX, atomic_load, page_shard, page_worker, page_workers,
 )
@@ -55,6 +57,7 @@ cdef class Batches(Dispatcher):
         cdef int32_t i
         if self.shards != NULL:
             for i in range(<int32_t>SHARDS_MAX):
+                loans_release(&self.shards[i].loans)
                 buffer_free(&self.shards[i].batch)
         free(self.shards)
 
@@ -152,6 +155,17 @@ cdef class Batches(Dispatcher):
         state.commands += run.commands
         state.bytes_in_flight += run.bytes
         return 0
+
+    cdef void lend(self, int32_t shard, const char *raw, size_t size, char *memory) noexcept:
+        cdef ShardState *state = &self.shards[shard]
+        buffer_reserve(&state.batch, size)[size - 1] = raw[size - 1]    # no message ends in a gap
+        (<RunHeader *>(state.batch.data + state.batch.used - self.last_run_size)).bytes = size
+        loans_add(
+            &state.loans, Loan(state.batch.used, <char *>raw, size - 1, release_memory, memory))
+        state.batch.used += size
+        self.batched_bytes += size
+        self.last_run_size += size
+        state.bytes_in_flight += size
 
     cdef uint64_t journal_last_run(self, int32_t shard) noexcept:
         cdef const Buffer *batch = &self.shards[shard].batch

@@ -1,3 +1,4 @@
 from protocol.native_knobs cimport Knob
 
 cdef Knob BULK_BYTES
+cdef Knob LENT_BYTES_MAX

@@ -13,6 +13,7 @@ class WorkerDispatcher(Dispatcher):
     """The Dispatcher of an I/O worker."""
 
     batch_bytes_kept_max: int
+    lent_bytes_max: int  # a larger command takes the bulk link
     shard_bytes_max: int  # bytes in flight to a shard before its clients are paused
     read_bytes_min: int  # a shard's replies are acknowledged each time this many bytes are read
     clock: Callable[[], int] | None  # nanoseconds; None uses the system clock

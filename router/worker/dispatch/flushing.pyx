@@ -100,7 +100,8 @@ cdef int64_t number_round(WorkerState worker, bint group_leaves) noexcept:
             header.epoch = state.epoch
             header.runs = state.runs
             header.first = worker.order - span
-            worker.sequencer.add(worker.outbox, i, state.epoch, state.batch.data, state.batch.used)
+            worker.sequencer.add(worker.outbox, i, state.epoch, state.batch.data,
+                                 0 if unlikely(state.loans.count) else state.batch.used)
         i = next_filled(worker, i)
     if worker.journal is not None:
         worker.journal.seal()
@@ -152,7 +153,10 @@ cdef bint send_batch(WorkerState worker, int32_t shard, int64_t position) except
     cdef ShardState *state = &worker.shards[shard]
     cdef Link link = worker.links[shard]
     (<RequestHeader *>state.batch.data).position = position
-    link.send(state.batch.data, state.batch.used)
+    if unlikely(state.loans.count):
+        link.send_lent(state.batch.data, state.batch.used, &state.loans)
+    else:
+        link.send(state.batch.data, state.batch.used)
     worker.sequencer.mark_sent(worker.outbox, shard, position)
     if unlikely(not link.wakes):
         mark_due(worker, shard, False)

@@ -39,6 +39,7 @@ from sessions.core.rules cimport note_traffic
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, STATE_BLOCKED, STATE_CLOSED, STATE_SHARD_FULL, Session,
 )
+from sessions.net.direct cimport DIRECT_BYTES_MIN, send_directly
 from sessions.push.ordering cimport MessageOrder, is_in_flight
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
@@ -251,6 +252,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
                     const char *data) except -1:
     cdef ShardState *state = &worker.shards[shard]
     cdef Output *output
+    cdef size_t sent = 0
     if unlikely(part.flags & PART_HELD):
         session.note_held(shard, part.sequence)
     if unlikely(not ring_has(&session.ring, part.sequence)):
@@ -270,7 +272,10 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
             take_returned(worker, session, pending, part, data)
     elif likely(not session.state & STATE_CLOSED):
         output = session.output_for(part.sequence)
-        output_append(output, data, part.bytes)
+        if unlikely(part.bytes >= DIRECT_BYTES_MIN) and output == &session.output and (
+                not worker.client_limit):
+            sent = send_directly(session, data, part.bytes)
+        output_append(output, data + sent, part.bytes - sent)
     if unlikely(session.pinned >= 0):
         executed_of(worker, session.slot)[0] += executed_ns(part)
         if unlikely(slow_count(part)):

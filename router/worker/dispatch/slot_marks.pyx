@@ -6,6 +6,7 @@ from libc.stdint cimport int32_t, int64_t, uint32_t
 from libc.string cimport memcmp
 
 from actors.ipc.delegations cimport MARKING, Delegations, WorkerRow, delegations_in, shared_store
+from actors.ipc.loans cimport loans_begin_in
 from actors.ipc.page cimport atomic_load, atomic_store
 from protocol.bundles cimport first_member, is_bundle, run_after
 from protocol.confined cimport is_confined
@@ -115,7 +116,8 @@ cdef int64_t mark_batch(WorkerState worker, WorkerRow *row, const ShardState *st
     while at < state.batch.used:
         run = <const RunHeader *>(state.batch.data + at)
         position = first_position + <uint32_t>(run.order - first)
-        if not mark_run(worker, row, run, position):
+        if loans_begin_in(&state.loans, at, at + run_size(run)) or not mark_run(
+                worker, row, run, position):
             unknown = position
         at += run_size(run)
     return unknown

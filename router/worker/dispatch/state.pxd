@@ -53,6 +53,7 @@ cdef class WorkerState(Batches):
     cdef public size_t batch_bytes_kept_max     # 0: no batch is delayed (simulation)
     cdef public object clock            # nanoseconds (tests); None: the machine's
     # receiving
+    cdef public size_t lent_bytes_max       # a larger command takes the bulk link
     cdef public uint64_t read_bytes_min     # replies are acknowledged after so many bytes
     cdef Buffer executed                # by slot of an internal session: its runs' nanoseconds
     cdef dict slow_commands             # the same slot -> part_times.slow_commands of its last run

@@ -7,6 +7,7 @@ from libc.stdint cimport int32_t, uint16_t, uint32_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
+from actors.ipc.loans cimport LOANS_MAX
 from actors.ipc.mailbox cimport Link, release_memory
 from actors.ipc.page cimport SHARDS_MAX
 from actors.ipc.pieces cimport send_block
@@ -19,11 +20,11 @@ from protocol.envelope cimport (
 )
 from shards.series_tables.link_windows cimport has_windows
 from protocol.native cimport likely, unlikely
-from protocol.native_knobs cimport exceeds
+from protocol.native_knobs cimport exceeds, observed
 from protocol.slots cimport SLOTS
 from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, ShardState, describe_client, mark_due
-from router.worker.dispatch.bulk cimport BULK_BYTES
+from router.worker.dispatch.bulk cimport BULK_BYTES, LENT_BYTES_MAX
 from router.worker.dispatch.bundler cimport seal_before
 from router.worker.dispatch.coordinator cimport Coordinator
 from router.worker.dispatch.short_ttls cimport needs_own_time
@@ -127,6 +128,7 @@ cdef class WorkerState(Batches):
         self.links = [None] * SHARDS_MAX
         self.bulk_links = [None] * SHARDS_MAX
         self.batch_bytes_kept_max = BATCH_BYTES_KEPT_MAX
+        self.lent_bytes_max = LENT_BYTES_MAX.value
         self.read_bytes_min = READ_BYTES_MIN
         self.run_shard = -1
         self.single = shard_count == 1
@@ -154,11 +156,12 @@ cdef class WorkerState(Batches):
                          uint16_t flags, bint writes) except -1:
         """Add a run to its shard's batch, and reserve the place of its replies.
 
-        Unless `memory` is NULL, `raw` lies in it and goes by the bulk link, which frees it.
+        Unless `memory` is NULL, `raw` lies in it and is sent from there. The link frees it.
         """
         cdef ShardState *state = &self.shards[shard]
         cdef RunHeader run
         cdef TransactionHeader label
+        cdef bint is_lent = False
         seal_before(self.coordinator.bundler, session)
         describe_client(&run, session)
         run.client = session.slot
@@ -167,6 +170,9 @@ cdef class WorkerState(Batches):
         run.flags = flags
         if likely(memory == NULL):
             run.bytes = size
+        elif (session.pinned < 0 and not flags & RUN_ATOMIC and state.loans.count < LOANS_MAX
+              and not observed(size > self.lent_bytes_max, LENT_BYTES_MAX)):
+            is_lent = True
         else:
             if flags & RUN_ATOMIC and raw == memory:
                 send_block(self.bulk_links[shard], memory, size)
@@ -199,6 +205,8 @@ cdef class WorkerState(Batches):
         elif unlikely(self.gate is not None):
             run.cluster = session.cluster_flags
         self.append(shard, &run, &label, headers, raw)
+        if unlikely(is_lent):
+            self.lend(shard, raw, size, memory)
         # A prepared run is only stored.
         session.open_pending(shard, count, size, writes and not flags & RUN_PREPARE)
         self.hold_back(session, shard)

@@ -6,6 +6,7 @@ from router.worker.dispatch.multi import LOST_WATCH
 
 from libc.stdint cimport int32_t, uint32_t, uintptr_t
 
+from actors.ipc.loans cimport loans_release
 from actors.ipc.mailbox cimport Link
 from actors.ipc.page cimport SHARDS_MAX
 from protocol.counters cimport COUNTER_START
@@ -79,6 +80,7 @@ cdef tuple detach_shard(WorkerState worker, int32_t shard):
     worker.sequencer.forget(worker.outbox, shard)
     state.up = state.coupled = False
     state.batch.used = 0
+    loans_release(&state.loans)
     shard_remove(&worker.filled, shard)
     state.runs = 0
     worker.cancels.pop(shard, None)

@@ -6,7 +6,8 @@
     close_part  done, or parked: the rest comes in a later part
     send        one message for all parts since the last one
 
-A reply above `inline_bytes_max` goes by the bulk link, in a part of its own; a blob goes uncopied.
+A reply above `inline_bytes_max` goes by the bulk link, in a part of its own. A blob is not copied:
+a smaller one is lent to the main link (actors/ipc/loans).
 
 Replies are gathered up to `out_bytes_max`, even within a run, which is then cut by a PARKED part
 (`cut_part`). A worker with more than `unread_bytes_max` on their way to it is stalled. Callers
@@ -24,10 +25,12 @@ Contract
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
+from actors.ipc.loans cimport Loans
 from actors.ipc.mailbox cimport Link
 from actors.ipc.pieces cimport Joiner
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader, may_defer
+from shards.execution.batch.fanout cimport SharedReply
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.state.locks cimport Ticket
 from shards.execution.call.runner cimport Call, Runner
@@ -48,6 +51,8 @@ cdef class Peer:                # the state of one pair of links
     cdef bint stalled           # too many are
     cdef Buffer served          # parts for the next message: unblocked commands, invalidations
     cdef uint32_t served_parts
+    cdef list burst             # (parts, their bytes, SharedReply): messages that precede `served`
+    cdef uint32_t burst_parts   # of `served_parts`
     cdef dict returned          # client -> RunHeader.round of its script that was handed back
     cdef dict runs              # client -> deque of ParkedRun (parked.pxd)
     cdef set held               # clients that have to read first: see protocol/held_clients
@@ -70,6 +75,8 @@ cdef class Answers(Answerer):
     cdef list claims                    # (Peer, transaction ID) to send after the pending replies
     cdef public uint64_t durable        # how far the log is on disk; 0: there is none
     cdef Buffer out                     # the reply message under construction
+    cdef Loans loans                    # for the gaps in `out`
+    cdef SharedReply last_shared        # or None
     cdef uint32_t parts
     cdef size_t cut_at                  # limit of `out`: out_bytes_max, or 0 after large bulk sends
     cdef size_t bulk_bytes              # on the bulk link since the last reply message

@@ -9,6 +9,7 @@ from libc.stdint cimport UINT32_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint6
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
+from actors.ipc.loans cimport LOANS_MAX, Loan, Loans, loans_add, loans_release
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from actors.ipc.pieces cimport Joiner, release_pages
 from actors.ipc.pressure_level cimport holds_back, level_in
@@ -32,6 +33,7 @@ from protocol.reply cimport reply_error, reply_header, reply_null_array
 from protocol.reply_pieces cimport PIECE_BYTES, unread_bytes
 from protocol.table cimport CommandSpec
 from sessions.cluster.gate cimport Gate
+from shards.execution.batch.fanout cimport SharedReply, share_reply
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.batch.script_blocks cimport run_tentatively, tentative_count
 from shards.execution.call.exec_time cimport time_exec
@@ -47,6 +49,7 @@ from shards.keyspace.keyspace cimport Blob, Key, blob_release
 from shards.lane.channels cimport Member
 from shards.lane.effects cimport effects_begin, effects_end
 from shards.memory.allocation cimport drop_pages
+from shards.memory.blob cimport blob_retain
 
 cdef extern from *:
     """
@@ -70,6 +73,8 @@ cdef enum:
 cdef Knob OUT_BYTES_MAX = knob("reply-message-bytes", 256 << 10, lowest=128)
 # Up to here, copying a reply costs less than waking the bulk link's threads.
 cdef Knob INLINE_BYTES_MAX = knob("bulk-reply-bytes", 512 << 10, lowest=128)
+# From here on, equal replies to blocked clients share their memory once they fill a message.
+cdef Knob SHARED_BYTES_MIN = knob("shared-reply-bytes", 8 << 10, lowest=32)
 
 cdef uint8_t PLACE_SESSION = Place.SESSION.value
 cdef uint32_t FLAG_READONLY = F.READONLY
@@ -85,6 +90,7 @@ cdef class Peer:
         self.bulk_link = bulk_link
         self.joiner = Joiner()
         self.bulk_sent = self.bulk_received = COUNTER_START
+        self.burst = []
         self.returned = {}
         self.runs = {}
         self.held = set()
@@ -105,6 +111,7 @@ cdef inline void clear(Buffer *buffer) noexcept:
 cdef inline void begin_message(Answers answers) noexcept:
     """Reserve the header of the reply message, unless it has been begun."""
     if answers.out.used == 0:
+        loans_release(&answers.loans)   # if the last one was not sent
         buffer_reserve(&answers.out, sizeof(ReplyHeader))
         answers.out.used = sizeof(ReplyHeader)
         answers.parts = 0
@@ -128,9 +135,10 @@ cdef void append_entries(Buffer *out, uint32_t client, Buffer *entries) noexcept
     clear(entries)
 
 
-cdef int send_to(Answers answers, Peer peer, const void *data, size_t n, bint is_push) except -1:
+cdef int send_to(Answers answers, Peer peer, const void *data, size_t n, bint is_push,
+                 Loans *loans=NULL) except -1:
     if peer.link is not None:
-        peer.unread += answers.outgoing.send(peer.outlet, <const char *>data, n, is_push)
+        peer.unread += answers.outgoing.send(peer.outlet, <const char *>data, n, is_push, loans)
         # A worker acknowledges each quarter of the limit, so it ends a stall at that point too.
         peer.stalled |= peer.unread > (
             answers.unread_bytes_max >> (2 if holds_back(answers.level) else 0))
@@ -205,11 +213,62 @@ cdef Buffer *add_served(Answers answers, Peer peer) except NULL:
     return &peer.served
 
 
+cdef int send_replies(Answers answers) except -1:
+    """Send the reply message under construction."""
+    begin_message(answers)      # if all its runs are parked, the worker still learns of `taken`
+    if unlikely(answers.runner.guards & GUARD_MEMORY):
+        answers.runner.memory_limit.publish()
+    cdef ReplyHeader *header = <ReplyHeader *>answers.out.data
+    header[0] = header_for(answers, answers.parts)
+    header.messages = answers.taken
+    answers.taken = 0
+    # A wake-up probably follows, and can share the message.
+    cdef bint holds = len(answers.claims) or (
+        unlikely(answers.serving.table.claimants) and len(answers.serving.locks.granted))
+    send_to(answers, peer_of(answers, answers.out_link), answers.out.data, answers.out.used, holds,
+            &answers.loans if unlikely(answers.loans.count) else NULL)
+    loans_release(&answers.loans)   # if the worker has gone
+    clear(&answers.out)
+    return 0
+
+
+cdef int send_burst(Answers answers, Peer peer) except -1:
+    """Send each shared reply in a message of its own, behind the peer's other replies."""
+    cdef ReplyHeader header
+    cdef SharedReply reply
+    cdef Loans loans
+    cdef bytes earlier
+    cdef uint32_t parts
+    if joins_replies(answers, peer):
+        send_replies(answers)
+    burst, peer.burst = peer.burst, []
+    peer.served_parts -= peer.burst_parts
+    peer.burst_parts = loans.count = 0
+    for parts, earlier, reply in burst:
+        header = header_for(answers, parts)
+        buffer_append(&answers.message, &header, sizeof(header))
+        buffer_append(&answers.message, <const char *>earlier, len(earlier))
+        blob_retain(reply.blob)
+        lend_blob(&answers.message, &loans, reply.blob, reply.blob.length - 1)
+        buffer_append(&answers.message, reply.blob.data + reply.blob.length - 1, 1)
+        try:
+            send_to(answers, peer, answers.message.data, answers.message.used, True, &loans)
+        finally:
+            loans_release(&loans)
+            clear(&answers.message)
+    return 0
+
+
 cdef int send_served(Answers answers) except -1:
     cdef ReplyHeader header
     cdef Peer peer
     peers, answers.served_peers = answers.served_peers, []
+    answers.last_shared = None
     for peer in peers:
+        if unlikely(len(peer.burst) > 0):
+            send_burst(answers, peer)
+            if peer.served_parts == 0:
+                continue
         if joins_replies(answers, peer):
             buffer_append(&answers.out, peer.served.data, peer.served.used)
             answers.parts += peer.served_parts
@@ -263,6 +322,13 @@ cdef void add_times(Answers answers, PartHeader *part) noexcept:
 
 cdef void release_blob(void *data, void *hint) noexcept nogil:
     blob_release(<Blob *>hint)
+
+
+cdef void lend_blob(Buffer *message, Loans *loans, Blob *blob, size_t n) noexcept:
+    """Append a gap for the first n bytes of a blob. The loan takes over a reference."""
+    buffer_reserve(message, n + 2)      # with a line end, so that growing does not copy the gap
+    loans_add(loans, Loan(message.used, <char *>blob.data, n, release_blob, blob))
+    message.used += n
 
 
 cdef int send_bulk(Answers answers, Peer peer, char *data, size_t n, release_function release,
@@ -391,7 +457,7 @@ cdef int send_large_reply(Answers answers, size_t start) except -1:
 
 
 cdef int send_blob(Answers answers) except -1:
-    """Send the payload of a RAN_BLOB reply. The bulk link does not copy it."""
+    """Send the payload of a RAN_BLOB reply. Neither link copies it."""
     cdef Peer peer = peer_of(answers, answers.out_link)
     cdef Blob *blob = answers.runner.shard.blob
     cdef size_t n = blob.length     # a copy, as it may be released as soon as it is sent
@@ -399,12 +465,14 @@ cdef int send_blob(Answers answers) except -1:
     if unlikely(answers.run.flags & RUN_REPLY_OFF):
         blob_release(blob)
         return 0
-    if n <= answers.inline_bytes_max:
-        buffer_append(&answers.out, blob.data, n)
-        blob_release(blob)
-    else:
+    if n > answers.inline_bytes_max:
         send_bulk(answers, peer, <char *>blob.data, n, release_blob, blob)
         continue_after_bulk(answers, peer, n)
+    elif answers.loans.count < LOANS_MAX:
+        lend_blob(&answers.out, &answers.loans, blob, n)
+    else:
+        buffer_append(&answers.out, blob.data, n)
+        blob_release(blob)
     buffer_append(&answers.out, b"\r\n", 2)
     return 0
 
@@ -581,6 +649,7 @@ cdef class Answers(Answerer):
         self.unread_bytes_max = UNREAD_BYTES_MAX
 
     def __dealloc__(self):
+        loans_release(&self.loans)
         buffer_free(&self.out)
         buffer_free(&self.message)
         buffer_free(&self.slow_commands)
@@ -697,7 +766,6 @@ cdef class Answers(Answerer):
 
     cdef int send(self) except -1:
         """Send the replies made so far. A part that is open stays for the next message."""
-        cdef ReplyHeader *header
         if self.part_open:
             return 0
         if unlikely(self.tracking.table.due or self.tracking.table.later):
@@ -708,20 +776,8 @@ cdef class Answers(Answerer):
             send_served(self)
         if unlikely(self.channels.due):
             send_published(self)
-        if self.out.used == 0 and self.taken == 0:
-            return 0
-        begin_message(self)     # if all its runs are parked, the worker still learns of `taken`
-        if unlikely(self.runner.guards & GUARD_MEMORY):
-            self.runner.memory_limit.publish()
-        header = <ReplyHeader *>self.out.data
-        header[0] = header_for(self, self.parts)
-        header.messages = self.taken
-        self.taken = 0
-        # A wake-up probably follows, and can share the message.
-        cdef bint holds = len(self.claims) or (
-            unlikely(self.serving.table.claimants) and len(self.serving.locks.granted))
-        send_to(self, peer_of(self, self.out_link), self.out.data, self.out.used, holds)
-        clear(&self.out)
+        if self.out.used or self.taken:
+            send_replies(self)
         if unlikely(len(self.claims) > 0):
             send_claims(self)
         return 0
@@ -801,13 +857,27 @@ cdef class Answers(Answerer):
         part.flags = (
             (PART_SLOW if ran & RAN_SLOW else 0) | (PART_UNBLOCKED if ran & RAN_UNBLOCKED else 0)
             | (PART_ELSEWHERE if ran & RAN_ELSEWHERE else 0))
-        if n > self.inline_bytes_max and not ran & RAN_ELSEWHERE:   # the worker parses that one
-            send_bulk_copy(self, peer, reply.data, n)
+        cdef bint is_bulk = n > self.inline_bytes_max
+        cdef bint is_shared = not ran & RAN_ELSEWHERE and (     # the worker parses that one
+            is_bulk or exceeds(n, SHARED_BYTES_MIN) and (
+                len(peer.burst) > 0 or peer.served.used + n > self.out_bytes_max))
+        if is_shared:
+            self.last_shared = share_reply(self.last_shared, reply.data, n)
+        if is_shared and is_bulk:
+            blob_retain(self.last_shared.blob)
+            send_bulk(self, peer, <char *>self.last_shared.blob.data, n, release_blob,
+                      self.last_shared.blob)
             part.bulk = peer.bulk_sent
             part.bytes = 0
             part.flags |= PART_BULK
         buffer_append(add_served(self, peer), &part, sizeof(part))
-        buffer_append(&peer.served, reply.data, part.bytes)
+        if is_shared and not is_bulk:
+            peer.burst.append((peer.served_parts - peer.burst_parts,
+                               peer.served.data[:peer.served.used], self.last_shared))
+            peer.burst_parts = peer.served_parts
+            peer.served.used = 0
+        else:
+            buffer_append(&peer.served, reply.data, part.bytes)
         return 0
 
     cdef int execute_all(self, const RunHeader *run, const char *raw, bint frees=False) except -1:

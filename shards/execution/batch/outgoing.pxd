@@ -13,6 +13,7 @@ Contract
 
 from libc.stdint cimport uint32_t, uint64_t
 
+from actors.ipc.loans cimport Loans
 from actors.ipc.mailbox cimport Link
 from protocol.buffer cimport Buffer
 from shards.keyspace.store cimport Store
@@ -34,5 +35,6 @@ cdef class Outgoing:
 
     cdef void begin(self) noexcept
     cdef int end(self) except -1
-    # Returns the bytes that this adds to what the peer receives.
-    cdef Py_ssize_t send(self, Outlet outlet, const char *data, size_t n, bint is_push) except -1
+    # Returns the bytes that this adds to what the peer receives. `loans` may be NULL.
+    cdef Py_ssize_t send(self, Outlet outlet, const char *data, size_t n, bint is_push,
+                         Loans *loans) except -1

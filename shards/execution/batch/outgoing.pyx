@@ -4,6 +4,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memmove, memset
 
+from actors.ipc.loans cimport Loans, loans_fill
 from actors.ipc.mailbox cimport Link
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.claim_part cimport CLAIMS
@@ -77,9 +78,13 @@ cdef bint merge(Buffer *message, const char *data, size_t n) noexcept:
     return True
 
 
-cdef int transmit(Outgoing outgoing, Outlet outlet, const char *data, size_t n) except -1:
+cdef int transmit(Outgoing outgoing, Outlet outlet, const char *data, size_t n,
+                  Loans *loans=NULL) except -1:
     if likely(outlet.link is not None):
-        outlet.link.send(data, n)
+        if likely(loans == NULL):
+            outlet.link.send(data, n)
+        else:
+            outlet.link.send_lent(<char *>data, n, loans)
         if unlikely(not outlet.link.wakes):
             outgoing.unpolled.add(outlet.number)
     return 0
@@ -144,15 +149,18 @@ cdef class Outgoing:
         self.may_hold = False
         return flush(self) if self.held_bytes else 0
 
-    cdef Py_ssize_t send(self, Outlet outlet, const char *data, size_t n, bint is_push) except -1:
+    cdef Py_ssize_t send(self, Outlet outlet, const char *data, size_t n, bint is_push,
+                         Loans *loans) except -1:
         cdef size_t before = outlet.message.used
         if not self.may_hold or not (self.held_bytes or is_push or has_records(self)):
-            transmit(self, outlet, data, n)
+            transmit(self, outlet, data, n, loans)
             return n
         if unlikely(exceeds(self.held_bytes + n, HELD_BYTES_MAX)):
             flush(self)
-            transmit(self, outlet, data, n)
+            transmit(self, outlet, data, n, loans)
             return n
+        if unlikely(loans != NULL):
+            loans_fill(loans, <char *>data)
         outlet.pushes |= is_push
         if before == 0:
             self.held.append(outlet)

@@ -408,6 +408,19 @@ def test_a_large_command_goes_by_the_bulk_link(rig: Rig) -> None:
     assert rig.in_flight(0) == 0
 
 
+def test_medium_commands_are_lent_to_the_main_link_while_a_message_has_room(rig: Rig) -> None:
+    client = rig.client()
+    commands = [["SET", rig.key(0), bytes([number]) * 66_000] for number in range(9)]
+    rig.send(client, *commands)
+    *lent, last = runs = rig.shards[0].runs()
+    assert [(run.flags, run.raw) for run in lent] == [(0, encode(*one)) for one in commands[:8]]
+    assert (last.flags, rig.shards[0].bulk.fetch()) == (RUN_BULK, encode(*commands[8]))
+    assert rig.in_flight(0) == sum(len(encode(*command)) for command in commands)
+    rig.shards[0].answer(*(reply_to(run, b"+OK\r\n") for run in runs))
+    rig.tick()
+    assert (client.take(), rig.in_flight(0)) == (b"+OK\r\n" * 9, 0)
+
+
 def test_a_large_command_in_pieces_keeps_what_stands_around_it(rig: Rig) -> None:
     client = rig.client()
     large = encode("SET", rig.key(0), b"x" * 70_000)
