@@ -25,6 +25,8 @@ PARTNER_SAMPLES_MIN: Final = 3
 GAIN_MIN: Final = 1.1
 """Uneven slot counts must take this factor off the busiest shard's time."""
 SHARE_NOISE: Final = 0.1
+OWN_SHARD_RISE_MAX: Final = 1.25
+"""The other shards may get this factor more time, so that busy slots have a shard to themselves."""
 
 
 class Unit(NamedTuple):
@@ -109,15 +111,29 @@ def _level(held: Sequence[float], rest: float) -> float:
     return min((rest + sum(ordered[:count])) / count for count in range(1, len(held) + 1))
 
 
+def _rooms(held: Sequence[float], rest: float) -> list[float]:
+    """Return how much of `rest` each shard gets.
+
+    A shard that has any of it takes part in most pipelines. That costs it a message each time,
+    and makes them wait for its busy slots. So it gets none if these already take half of its time.
+    """
+    level = _level(held, rest)
+    others = [one for one in held if one < level / 2]
+    if others and (raised := _level(others, rest)) <= OWN_SHARD_RISE_MAX * level:
+        return [raised - one if one < level / 2 else 0 for one in held]
+    return [max(level - one, 0) for one in held]
+
+
 def busiest_share(busy: Busy, count: int) -> float:
     """Predict the busiest shard's share of the time, once `count` shards are placed by load."""
     held = _held(busy, count)
-    return max(*held, _level(held, _rest(busy)))
+    return max(map(sum, zip(held, _rooms(held, _rest(busy)), strict=True)))
 
 
 def is_worthwhile(busy: Busy, count: int) -> bool:
     """Return whether placing by load beats giving each of `count` shards as many slots."""
-    return max(_held(busy, count)) + _rest(busy) / count >= GAIN_MIN * busiest_share(busy, count)
+    held, rest = _held(busy, count), _rest(busy)
+    return max(held) + rest / count >= GAIN_MIN * max(*held, _level(held, rest))
 
 
 def plan_around(
@@ -142,8 +158,7 @@ def plan_around(
         held[target] += unit.share
         for slot in unit.slots:
             settled[slot], light[slot] = owners[slot] if slot in pinned else target, 0
-    level = _level(held, _rest(busy))
-    weights = [max(level - one, 0) for one in held] + [0.0] * (shards - count)
+    weights = _rooms(held, _rest(busy)) + [0.0] * (shards - count)
     staying = {*pinned, *(slot for unit in busy for slot in unit.slots)}
     rest = make_plan(settled, light, weights, pinned=staying)
     # One job for each target, so that slots which are used together move in one step.

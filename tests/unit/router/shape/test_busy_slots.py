@@ -80,6 +80,16 @@ def test_every_shard_gets_the_predicted_time(seed):
     assert max(times) == pytest.approx(busiest_share(busy, count), abs=0.01)
 
 
+@pytest.mark.parametrize(
+    ("share", "count", "is_alone"),
+    [(0.16, 3, False), (0.18, 3, True), (0.36, 2, False), (0.39, 2, True), (0.1, 4, False)],
+)
+def test_a_half_filled_shard_gets_no_more_if_the_others_can_bear_it(share, count, is_alone):
+    moves = plan_around((Unit(share, (QUEUE,)),), [0] * SLOTS, [1] * SLOTS, count, count, ())
+    after = applied([0] * SLOTS, moves)
+    assert (after.count(after[QUEUE]) == 1) == is_alone
+
+
 def test_a_busy_slot_that_cannot_move_keeps_its_shard_to_itself():
     after = applied([0] * SLOTS, plan_around(HALF, [0] * SLOTS, [1] * SLOTS, 3, 3, {QUEUE, 7}))
     assert [slot for slot, owner in enumerate(after) if owner == 0] == sorted([7, QUEUE])
