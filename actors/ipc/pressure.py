@@ -79,6 +79,8 @@ STALL_SECONDS: Final = 3.0
 URGENT_STALL_SECONDS: Final = 0.5
 SUSPENSION_MS_MAX: Final = 30_000
 """A longer shortage is how the server was sized, and work must go on."""
+ABOVE_LIMIT_MS: Final = 1000
+"""After so long above `memory-limit`, not counting its holders, a server is taken to run there."""
 
 (
     _LEVEL,
@@ -97,9 +99,13 @@ SUSPENSION_MS_MAX: Final = 30_000
     _AMPLE_MS,
     _MAY_DROP,
     _STATED,
+    _RUNS_ABOVE,
+    _FITTED_MS,
+    _BINDING_FREE,
+    _DROP_LEVEL,
     _FIELDS,
-) = range(17)
-_HELD, _STALLED, _REPORTED_MS, _REPORT_FIELDS = range(4)
+) = range(21)
+_HELD, _STALLED, _DROPPABLE, _REPORTED_MS, _REPORT_FIELDS = range(5)
 
 
 class Pressure:
@@ -122,7 +128,7 @@ class Pressure:
         """Begin to take readings for a new server. Call it before the first fork."""
         self._allocate()
         self._vitals, self._key_bytes, self._is_started = vitals, key_bytes, True
-        self.state[_STATED] = container.STATED.size
+        self.state[_STATED], self.state[_FITTED_MS] = container.STATED.size, vitals.clock()
 
     def set_stated_limit(self, size: int) -> None:
         """Apply `memory-limit`: here at once, and in other processes at their next reading."""
@@ -191,7 +197,11 @@ class Pressure:
     @property
     def stall_seconds(self) -> float:
         """How long a holder must have made no progress to count as stalled."""
-        return URGENT_STALL_SECONDS if self.state[_LEVEL] == Level.DROP else STALL_SECONDS
+        return URGENT_STALL_SECONDS if self._drop_level == Level.DROP else STALL_SECONDS
+
+    @property
+    def _drop_level(self) -> int:
+        return self.state[_DROP_LEVEL if self.state[_RUNS_ABOVE] else _LEVEL]
 
     def room_until(self, level: Level) -> int:
         """Return how many more bytes can be used before `level` begins. Negative beyond that."""
@@ -199,6 +209,13 @@ class Pressure:
             return container.UNLIMITED_BYTES
         self.poll()
         return self.state[_FREE] - int(THRESHOLDS[level - 1] * self.state[_UNIT])
+
+    def binding_room_until(self, level: Level) -> int:
+        """Like `room_until`, for remedies that are futile if the server runs above its limit."""
+        if not self._is_started or not self.is_enforced:
+            return container.UNLIMITED_BYTES
+        self.poll()
+        return self.state[_BINDING_FREE] - int(THRESHOLDS[level - 1] * self.state[_UNIT])
 
     def must_refuse(self, size: int) -> bool:
         """Whether work that cannot be stopped halfway would pass the server's own limit."""
@@ -238,29 +255,52 @@ class Pressure:
         state[_READ_LEVEL], state[_KEYS_EXCEED] = measured, keys_exceed
         state[_LEVEL], state[_REFUSING] = level, min(level, own) >= Level.REFUSE
         state[_PEAK_LEVEL] = max(state[_PEAK_LEVEL], level)
-        state[_FREE_AT_DROP] = max(state[_FREE_AT_DROP], reading.free)  # what it has returned
+        state[_RUNS_ABOVE] = runs_above = keys_exceed or self._runs_above_limit(reading)
+        state[_BINDING_FREE] = free = reading.real_free if runs_above else reading.free
+        state[_DROP_LEVEL] = _level_of(free, unit, state[_DROP_LEVEL]) if runs_above else level
+        state[_FREE_AT_DROP] = max(state[_FREE_AT_DROP], free)  # what it has returned
         distance = reading.free - THRESHOLDS[min(measured, Level.REFUSE)] * unit
         wait_ms = min(max(distance / GROWTH_BYTES_PER_MS, READING_MS_MIN), READING_MS_MAX)
         cost_ms = (time.thread_time() - started) * 1000
         state[_DUE_MS] = self._vitals.clock() + int(max(wait_ms, cost_ms / READING_SHARE_MAX))
         return level
 
+    def _runs_above_limit(self, reading: container.Reading) -> bool:
+        """Whether no drop could bring the server back under `memory-limit`.
+
+        Then the kernel evidently does not enforce it. A burst that the holders have yet to report
+        looks the same, so it must last, unless the keys and the processes explain it.
+        """
+        state, now = self.state, self._vitals.clock()
+        is_above = reading.free < min(reading.real_free, 0)
+        if is_above and state[_RUNS_ABOVE]:
+            return True
+        if not is_above or reading.free + sum(size for size, _ in self._sizes(_HELD)) >= 0:
+            state[_FITTED_MS] = now
+            return False
+        is_explained = self._key_bytes() + self._process_bytes() > container.STATED.size
+        return is_explained or now - state[_FITTED_MS] >= ABOVE_LIMIT_MS
+
+    def _process_bytes(self) -> int:
+        return footprint.process_bytes(len(self._vitals.running()) - 1)
+
     def _unit(self, limit: int) -> int:
         unit = min(container.reserve_of(limit), UNIT_BYTES_MAX)
         if 0 < (maxmemory := self.state[_MAXMEMORY]) < limit:
-            processes = footprint.process_bytes(len(self._vitals.running()) - 1)
-            unit = min(unit, (limit - maxmemory - processes) // UNITS_OF_ROOM)
+            unit = min(unit, (limit - maxmemory - self._process_bytes()) // UNITS_OF_ROOM)
         return max(unit, UNIT_BYTES_MIN)
 
-    def report(self, holder: Holder, held: int, stalled: int = 0) -> int:
-        """Publish what this process could free by dropping holders of one kind. Return the level.
+    def report(self, holder: Holder, held: int, stalled: int = 0, *, kept: int = 0) -> int:
+        """Publish what this process's holders of one kind hold. Return the level.
 
         `stalled` is the part of `held` that has made no progress for `stall_seconds`. Bytes that
         several holders share count once, and as stalled only if dropping the stalled frees them.
+        `kept` is the part that the process would not or could not free, even at DROP.
         """
         if (process := self._own_process()) is not None:
             at = _offset(process, holder)
             self._reports[at + _HELD], self._reports[at + _STALLED] = held, stalled
+            self._reports[at + _DROPPABLE] = held - kept
             self._reports[at + _REPORTED_MS] = self._vitals.clock()
         return self.poll()
 
@@ -271,28 +311,28 @@ class Pressure:
         `upcoming` is how much they may allocate before they can ask again.
         """
         state = self.state
-        level, unit = state[_LEVEL], state[_UNIT]
-        if upcoming and state[_MAY_DROP]:
-            level = max(level, _level_of(state[_FREE] - upcoming, unit, Level.AMPLE))
-        if level < Level.REFUSE:
+        level, free, unit = self._drop_level, state[_BINDING_FREE], state[_UNIT]
+        if upcoming and unit:
+            level = max(level, _level_of(free - upcoming, unit, Level.AMPLE))
+        if level < Level.REFUSE or state[_IS_OFF]:
             return None
         now = self._vitals.clock()
-        is_worse = state[_FREE] < state[_FREE_AT_DROP] - unit // 2
+        is_worse = free < state[_FREE_AT_DROP] - unit // 2
         if now < state[_DROPPED_MS] + DROP_PAUSE_MS and not is_worse:
             return None
         # Whatever else has filled the memory, a victim must hold enough to help.
         stalled, at = max(self._sizes(_STALLED), default=(0, 0))
         is_stalled = stalled >= unit // 2
         if not is_stalled:
-            held, at = max(self._sizes(_HELD), default=(0, 0))
+            held, at = max(self._sizes(_DROPPABLE), default=(0, 0))
             if level < Level.DROP or held < unit:
                 return None
         if (process := self._own_process()) is None or at != _offset(process, holder):
             return None
-        state[_DROPPED_MS], state[_FREE_AT_DROP] = now, state[_FREE]
+        state[_DROPPED_MS], state[_FREE_AT_DROP] = now, free
         self._drops[holder] += 1
         goal = Level.HOLD_BACK if is_stalled else Level.REFUSE
-        return Drop(max(int(THRESHOLDS[goal - 1] * unit) - state[_FREE], unit), is_stalled)
+        return Drop(max(int(THRESHOLDS[goal - 1] * unit) - free, unit), is_stalled)
 
     def held_bytes(self, holder: Holder) -> int:
         """Return what the holders of one kind have reported, over all processes."""

@@ -59,20 +59,24 @@ class Reading(NamedTuple):
     limit: int  # the least of the machine's memory, the cgroups' limits and `memory-limit`
     free: int  # how much more can be used before any of them is reached
     own_free: int  # the same without the machine, which neighbours can fill
+    real_free: int = UNLIMITED_BYTES  # the same as `free` without `memory-limit`
 
 
 def read_memory(
     root: Path = ROOT, membership: Path = MEMBERSHIP, meminfo: Path = MEMINFO
 ) -> Reading:
     limits = list(_memory_limits(root, membership))
+    available = _figures(meminfo).get("MemAvailable:")
+    machine_free = UNLIMITED_BYTES if available is None else available << 10
+    real_free = min([machine_free, *(limit - used for limit, used in limits)])
     if STATED.size:
         limits.append((STATED.size, STATED.usage()))
     own_free = min((limit - used for limit, used in limits), default=UNLIMITED_BYTES)
-    available = _figures(meminfo).get("MemAvailable:")
     return Reading(
         min([_installed_bytes(), *(limit for limit, _ in limits)]),
-        own_free if available is None else min(own_free, available << 10),
+        min(own_free, machine_free),
         own_free,
+        real_free,
     )
 
 

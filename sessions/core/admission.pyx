@@ -17,11 +17,12 @@ from protocol.table cimport CommandSpec
 from sessions.acl.permissions cimport PERMITTED
 from sessions.buffers.queue cimport CommandQueue
 from sessions.cluster.gate cimport Gate
+from sessions.core.rules cimport CLASS_REPLICA
 from sessions.core.session cimport DispatcherBase, Session
 from sessions.core.state cimport (
     ATTENTION_ACL, ATTENTION_AUTH, ATTENTION_CACHING, ATTENTION_CLIENT, ATTENTION_DEBUG,
     ATTENTION_FEED, ATTENTION_HELD, ATTENTION_MULTI, ATTENTION_PAUSE_ALL, ATTENTION_PAUSE_WRITE,
-    ATTENTION_REFUSE, ATTENTION_SUBSCRIBED, STATE_PAUSED, cluster_flags,
+    ATTENTION_REFUSE, ATTENTION_SUBSCRIBED, STATE_PAUSED, STATE_SHARD_FULL, cluster_flags,
 )
 
 cdef uint32_t FLAG_ASKING = F.ASKING                # the second half of a MIGRATE, which has begun
@@ -218,6 +219,22 @@ cdef int postpone(Session session) except -1:
     return POSTPONED
 
 
+cdef bint awaits_feed(Session session, const CommandSpec *spec) except -1:
+    """Stop a client until the router has fetched enough of the lines for MONITOR."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    if (not dispatcher.feed.is_behind or dispatcher.feed.hidden[spec.id] or session.id == 0
+            or session.output_class == CLASS_REPLICA or spec.flags & FLAG_ASKING
+            or not dispatcher.host.monitors.hold(session)):
+        return False
+    session.state |= STATE_SHARD_FULL
+    return True
+
+
+def end_feed_wait(Session session not None):
+    session.state &= ~STATE_SHARD_FULL
+    session.resume()
+
+
 cdef int admit(Session session, const CommandSpec *spec, const char *raw) except -1:
     """Decide whether a complete, known command may run now. Returns an Admission."""
     cdef DispatcherBase dispatcher = session.dispatcher
@@ -273,8 +290,11 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
     if session.attention & ATTENTION_MULTI and (
             <int32_t>spec.id not in dispatcher.passes_queue):
         return QUEUED
-    if unlikely(session.attention & ATTENTION_FEED) and spec.id != <uint32_t>dispatcher.exec_id:
-        note_command(session, spec, raw)
+    if unlikely(session.attention & ATTENTION_FEED):
+        if awaits_feed(session, spec):
+            return POSTPONED
+        if spec.id != <uint32_t>dispatcher.exec_id:
+            note_command(session, spec, raw)
     if session.attention & ATTENTION_CACHING and (
             dispatcher.table.table.by_id[spec.id].container == "CLIENT"):
         session.attention |= ATTENTION_CLIENT

@@ -6,8 +6,10 @@ from protocol.version import REPORTED
 
 from libc.stdint cimport int32_t, uint32_t
 
+from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.table cimport CommandSpec
+from sessions.buffers.queue cimport split_command
 from sessions.core.admission cimport note_command, refuse_busy
 from sessions.core.session cimport Session
 from sessions.core.state cimport (
@@ -64,6 +66,19 @@ cdef int host_command(Session session, const CommandSpec *spec, const char *raw)
     return HOLD if submitted == WAIT else TAKEN
 
 
+cdef int note_queue(Session session) except -1:
+    """Note the queued commands for MONITOR, one at a time, since a block can be large."""
+    cdef const CommandHeader *header
+    cdef const char *raw = session.waiting.raw.data
+    cdef uint32_t i
+    for i in range(session.waiting.count):
+        header = session.waiting.header(i)
+        session.dispatcher.feed.note_arguments(
+            header.id, session.feed_source, session.database, split_command(raw))
+        raw += header.length
+    return 0
+
+
 cdef int run_exec(Session session, const CommandSpec *spec, const char *raw) except -1:
     cdef int submitted
     cdef bint noted = session.attention & ATTENTION_FEED != 0
@@ -81,7 +96,8 @@ cdef int run_exec(Session session, const CommandSpec *spec, const char *raw) exc
         return TAKEN
     if unlikely(noted):
         session.dispatcher.feed.retract()
-        session.note_exec(session.waiting.commands(), session._arguments(raw))
+        note_queue(session)
+        session.note_exec([], session._arguments(raw))
         session.argument_bytes = 0
     submitted = session.dispatcher.submit_exec(session, raw)
     if submitted == HOLD:

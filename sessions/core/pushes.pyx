@@ -11,6 +11,7 @@ from sessions.buffers.output cimport Output, output_append
 from sessions.buffers.ring cimport Pending, ring_at
 from sessions.core.exposure cimport EXPOSED_BY_PUSH, expose
 from sessions.core.replies cimport ClientOutput
+from sessions.core.rules cimport note_traffic
 from sessions.core.state cimport ATTENTION_SUBSCRIBED, STATE_BARRIER, STATE_CLOSED
 
 
@@ -64,6 +65,7 @@ cdef class ClientPushes(ClientOutput):
         """Append lines of the feed to its output; after the reply of a command that still runs."""
         self.push_after_reads(-1, PyBytes_AS_STRING(lines), PyBytes_GET_SIZE(lines), NULL, 0)
         self.close_over_limit()
+        note_traffic(self.rules, 0)
 
     def say(self, bytes data not None):
         """Send something ahead of the reply of the barrier that runs."""

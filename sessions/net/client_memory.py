@@ -1,6 +1,7 @@
 """Reports one process's client buffers to actors/ipc/pressure, and disconnects whom that selects.
 
-Holding clients back is done where their commands run: see sessions/core/session.pxd.
+Holding clients back is done where their commands run: see sessions/core/session.pxd. Large
+requests are read in turn (sessions/net/intake.pxd), within a budget that is set here.
 """
 
 from __future__ import annotations
@@ -11,15 +12,30 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from actors.ipc.pressure import PRESSURE, STEP_BYTES, Drop, Holder, Level
-from sessions.net.holders import list_holders, return_free_pages, review_held
+from actors.ipc.pressure import PRESSURE, STALL_SECONDS, STEP_BYTES, Drop, Holder, Level
+from sessions.net.holders import (
+    in_flight_bytes,
+    list_holders,
+    return_free_pages,
+    review_held,
+    unread_bytes,
+)
 
 if TYPE_CHECKING:
     from sessions.core.dispatcher import Dispatcher
     from sessions.core.session import Session
+    from sessions.net.intake import Intake
 
 HOLDER_BYTES_MIN: Final = 32 << 10
 """A client with smaller buffers is neither counted nor disconnected."""
+LARGE_BYTES_MIN: Final = 4 << 20
+BACKLOG_BYTES_MIN: Final = 256 << 10
+"""A client that makes progress is dropped only if it is large, or has such a backlog unread."""
+INTAKE_SHARE_OF_ROOM: Final = 4
+"""A request is copied on its way, and other workers want their share."""
+INTAKE_BYTES_MIN: Final = 2 << 20
+INTAKE_SECONDS: Final = 0.025
+"""How often the budget and the turns are reviewed while clients wait for one."""
 CHECK_SHARE_MAX: Final = 0.1
 """The share of the time that checks may take while buffers grow, short of the last level."""
 UNMEASURED_GROWTH_BYTES_MAX: Final = 2 * STEP_BYTES
@@ -35,8 +51,14 @@ logger = logging.getLogger("shardis")
 
 class ClientMemory:
     def __init__(
-        self, dispatcher: Dispatcher, loop: asyncio.AbstractEventLoop, flush: Callable[[], None]
+        self,
+        dispatcher: Dispatcher,
+        intake: Intake,
+        loop: asyncio.AbstractEventLoop,
+        flush: Callable[[], None],
     ) -> None:
+        self._intake = intake
+        self._is_reviewing = False  # a call of `_review_intake` is scheduled
         self._dispatcher = dispatcher
         self._loop = loop
         self._flush = flush
@@ -52,6 +74,7 @@ class ClientMemory:
         self.on_reading: Callable[[], None] = lambda: None
         """Called when the free memory may have changed."""
         dispatcher.on_growth = self._note_growth
+        intake.on_waiting = self._review_intake_soon
 
     @property
     def is_watching(self) -> bool:
@@ -64,10 +87,33 @@ class ClientMemory:
         level = PRESSURE.poll()
         self._unchecked += STEP_BYTES
         is_near = level or 4 * self._unchecked > PRESSURE.room_until(Level.GIVE_BACK)
+        if is_near:
+            self._limit_intake()
         is_due = level == Level.DROP or (is_near and time.monotonic() >= self._check_due_at)
         if is_due and not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._check_soon)  # not now: a client is being served
+
+    def _limit_intake(self) -> None:
+        ample = PRESSURE.binding_room_until(Level.GIVE_BACK)
+        if ample > 4 * self._unchecked and not self._intake.waiting:
+            self._intake.lift()
+        else:
+            room = PRESSURE.binding_room_until(Level.REFUSE)
+            budget = max(room // INTAKE_SHARE_OF_ROOM, ample // 2, INTAKE_BYTES_MIN)
+            self._intake.limit(budget, room > 0)
+
+    def _review_intake_soon(self) -> None:
+        if not self._is_reviewing:
+            self._is_reviewing = True
+            self._loop.call_later(INTAKE_SECONDS, self._review_intake)
+
+    def _review_intake(self) -> None:
+        self._is_reviewing = False
+        if self._intake.waiting:
+            self._limit_intake()
+            self._review_intake_soon()
+            self._flush()
 
     def _check_soon(self) -> None:
         self._is_scheduled = False
@@ -82,11 +128,18 @@ class ClientMemory:
             last, since = before.get(session, (None, now))
             self._progress[session] = progress, now if last is None or progress != last else since
             sizes[session] = size
+        worthwhile = {one: size for one, size in sizes.items() if _is_worth_dropping(one, size)}
         patience = PRESSURE.stall_seconds
-        stalled = {one: sizes[one] for one in sizes if now - self._progress[one][1] >= patience}
+        stalled = {
+            one: size
+            for one, size in sizes.items()
+            if now - self._progress[one][1] >= (patience if one in worthwhile else STALL_SECONDS)
+        }
         self._check_due_at = now + (time.monotonic() - now) / CHECK_SHARE_MAX
-        held = sum(sizes.values())
-        level = PRESSURE.report(Holder.CLIENTS, held, sum(stalled.values()))
+        held = sum(sizes.values()) + in_flight_bytes(self._dispatcher)
+        kept = held - sum(worthwhile.values())
+        level = PRESSURE.report(Holder.CLIENTS, held, sum(stalled.values()), kept=kept)
+        self._limit_intake()
         self._least_held = min(self._least_held, held)
         room, self._unchecked = PRESSURE.room_until(Level.GIVE_BACK), 0
         step = STEP_BYTES // 2 if level >= Level.HOLD_BACK else UNMEASURED_GROWTH_BYTES_MAX
@@ -100,7 +153,7 @@ class ClientMemory:
         # A large stalled client goes a little early, before its growth has others' writes refused.
         lead = min(sum(stalled.values()) // STALLED_LEAD_SHARE, STALLED_LEAD_BYTES_MAX)
         if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS, lead)):
-            self._disconnect(stalled if drop.is_stalled else sizes, drop)
+            self._disconnect(stalled if drop.is_stalled else worthwhile, drop)
             self._trim(now)
         self.on_reading()
         review_held(self._dispatcher)
@@ -126,3 +179,11 @@ class ClientMemory:
             )
             session.evict()
             missing -= sizes[session]
+
+
+def _is_worth_dropping(session: Session, size: int) -> bool:
+    """Whether to drop a client even if it makes progress. Smaller requests wait for a turn."""
+    if size >= LARGE_BYTES_MIN:
+        return True
+    # Nothing holds a subscriber back, and a share says little: the last one to go frees it all.
+    return session.kind == "pubsub" or unread_bytes(session) >= BACKLOG_BYTES_MIN

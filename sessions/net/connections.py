@@ -60,7 +60,7 @@ class Connections:
         self._retry_tls_at = math.inf
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
-        self.memory = ClientMemory(dispatcher, loop, schedule_flush)
+        self.memory = ClientMemory(dispatcher, reactor.intake, loop, schedule_flush)
         self.swept_at = time.monotonic()
 
     # Listening

@@ -13,19 +13,23 @@ cdef extern from "<linux/sockios.h>":
     const int SIOCOUTQ
 
 cdef extern from "<sys/epoll.h>":
+    const int EPOLLIN
     const int EPOLLOUT
 
 cdef extern from "<malloc.h>" nogil:
     int malloc_trim(size_t)
 
 
+cdef size_t request_bytes(Session session) noexcept:
+    return input_size(&session.input) + (
+        0 if session.waiting is None else session.waiting.raw.used + session.waiting.headers.used)
+
+
 cdef size_t buffer_bytes(Session session) noexcept:
     """With its share of the messages that other clients wait for too. O(ring + blocks)"""
-    cdef size_t total = input_size(&session.input) + output_share(&session.output)
+    cdef size_t total = request_bytes(session) + output_share(&session.output)
     cdef const Pending *pending
     cdef uint32_t i
-    if session.waiting is not None:
-        total += session.waiting.raw.used + session.waiting.headers.used
     for i in range(ring_count(&session.ring)):
         pending = ring_at(&session.ring, session.ring.head + i)
         total += output_share(&pending.output)
@@ -36,6 +40,8 @@ cdef size_t buffer_bytes(Session session) noexcept:
 
 cdef object progress_of(Session session):
     cdef int queued = 0
+    if session.fd >= 0 and not session.interest & EPOLLIN and session.reads_on():
+        return None     # its input is not being read, and it may not read before it has written
     if session.interest & EPOLLOUT:
         # The socket takes more only when much of its buffer is free, so count what has left that.
         if session.fd >= 0:
@@ -64,6 +70,26 @@ def list_holders(Dispatcher dispatcher not None, size_t bytes_min):
         if size >= bytes_min:
             found.append((session, size, progress_of(session)))
     return found
+
+
+def unread_bytes(Session session not None):
+    """Return its replies that are ready or have begun to arrive. O(ring + blocks)"""
+    return buffer_bytes(session) - request_bytes(session)
+
+
+def in_flight_bytes(Dispatcher dispatcher not None):
+    """Return the unanswered requests and the lines for MONITOR. No disconnection frees them."""
+    cdef Session session
+    cdef const Pending *pending
+    cdef size_t total = dispatcher.feed.lines.used
+    cdef uint32_t i
+    for session in dispatcher.sessions:
+        if session is not None and not session.blocked:
+            for i in range(ring_count(&session.ring)):
+                pending = ring_at(&session.ring, session.ring.head + i)
+                if pending.shard >= 0 and not pending.done:
+                    total += pending.bytes
+    return total
 
 
 def review_held(Dispatcher dispatcher not None):

@@ -7,6 +7,7 @@ from protocol.buffer cimport Buffer
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport Session
 from sessions.net.held cimport HeldReplies
+from sessions.net.intake cimport Intake
 from sessions.net.poller cimport Poller, epoll_event
 
 cdef class Reactor(Poller):
@@ -21,6 +22,7 @@ cdef class Reactor(Poller):
     cdef bint more_due          # it has been asked to
     cdef public object before_output    # called before clients are written to; None: nobody cares
     cdef public HeldReplies held        # None unless min-sync-replicas is in effect
+    cdef readonly Intake intake
     cdef int spare              # a descriptor to give up when no other one is free; -1: none
     cdef int64_t short_said_ms  # when the log last said that there are too few
     cdef list hearers           # subscribers that are being written to, some in each turn

@@ -5,6 +5,7 @@ from actors.ipc.unread import UnreadInput
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 from sessions.net.held import HeldReplies
+from sessions.net.intake import Intake
 from sessions.net.poller import Poller
 from sessions.net.tls_stream import TlsStream
 
@@ -30,6 +31,8 @@ class Reactor(Poller):
     ) -> None: ...
     @property
     def dispatcher(self) -> Dispatcher: ...
+    @property
+    def intake(self) -> Intake: ...
     def listen(self, listener: Any, take: Callable[[Any, Any], None] | None = None) -> None: ...
     def accept(self, listener: Any, take: Callable[[Any, Any], None] | None) -> bool: ...
     def adopt(

@@ -39,6 +39,7 @@ from sessions.core.session cimport (
     ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED,
     STATE_CLOSING, STATE_UNREAD, Session, note_traffic,
 )
+from sessions.net.intake cimport Intake
 from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 from sessions.net.tls_stream cimport TLS_ENDED, TLS_OPEN, TlsStream
 from sessions.push.subscriptions cimport Subscriptions
@@ -191,10 +192,10 @@ cdef inline bint may_be_lone_subscribe(Session session, char *data, size_t n) no
     return session.first_subscribe(data, n) == n and session.dispatcher.scan.length == n
 
 
-cdef int read_unix(Reactor reactor, Session session) except -1:
+cdef int read_unix(Reactor reactor, Session session, size_t size) except -1:
     """Read from a Unix socket. A pipeline counts from now, as only its first byte has a time."""
     cdef int64_t began_ns = clock_ns(CLOCK_REALTIME)
-    cdef ssize_t n = c_recv(session.fd, reactor.buffer, READ_BYTES, 0)
+    cdef ssize_t n = c_recv(session.fd, reactor.buffer, size, 0)
     if n > 0:
         session.arrived_ns = reactor.unread.take_arrival(session.id, began_ns)
         if session.input.buffer.used or not may_be_lone_subscribe(session, reactor.buffer, n):
@@ -226,6 +227,7 @@ cdef class Reactor(Poller):
 
     def __cinit__(self, *args, **kwargs):
         self.spare = -1
+        self.intake = Intake()
         self.word = &self.word_value
 
     def __dealloc__(self):
@@ -450,12 +452,18 @@ cdef class Reactor(Poller):
         cdef bint direct = (
             session.input.buffer.used and session.wanted > READ_BYTES and session.state == 0
         )
+        if unlikely(self.intake.is_on):
+            size = self.intake.allowance(session, self.dispatcher.now_ms)
+            if size == 0:
+                return self._arm(session)
+            size = min(size, <size_t>READ_BYTES) + (0 if tls is None else <size_t>TLS_RECORD_BYTES)
+            size = min(size, <size_t>READ_BYTES)
         if unlikely(direct):
             # The rest of a large value goes straight after what is there of it.
             size = session.wanted if session.wanted < LARGE_READ_BYTES_MAX else LARGE_READ_BYTES_MAX
             target = buffer_reserve(&session.input.buffer, size)
         elif session.transport is UNIX and self.unread is not None:
-            return read_unix(self, session)
+            return read_unix(self, session, size)
         elif unlikely(session.attention & ATTENTION_SUBSCRIBED):
             if tls is None:
                 return self._read_apart(session)
@@ -545,7 +553,8 @@ cdef class Reactor(Poller):
         cdef bint writes = session.output.tail.used > 0
         if session.state & STATE_CLOSED:
             return 0
-        if session.reads_on():
+        if session.reads_on() and not (
+                unlikely(self.intake.waiting) and self.intake.is_waiting(session)):
             interest = EPOLLIN
         # What is after a block that has yet to come can't be written before it.
         if session.output.first != NULL:
@@ -658,6 +667,9 @@ cdef class Reactor(Poller):
             if (gathered or self.dispatcher.dirty) and self.on_more is not None:
                 # More was published; or one of them has gone, and others are told of that.
                 self._go_on_soon()
+        if unlikely(self.intake.is_on):
+            for session in self.intake.advance(clock_ns(CLOCK_MONOTONIC) // 1_000_000):
+                self._arm(session)
         return 0
 
     cdef bint _release(self) except -1:

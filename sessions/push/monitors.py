@@ -7,6 +7,9 @@ A monitor client must see the commands of all processes, so the lines go through
 2. The router fetches them in chunks ("feed-take", then "feed-rest").
 3. The router merges the lines of all processes, and sends back the result ("feed-show").
 4. The process writes the merged lines to its monitor clients.
+
+Clients can produce lines faster than the router merges them, so they wait while it is behind. They
+never wait for a monitor client, nor for a router that has stopped fetching.
 """
 
 from __future__ import annotations
@@ -14,17 +17,28 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.control import split_chunks
 from actors.ipc.messages import Monitor, ToRouter
+from actors.ipc.pressure import PRESSURE, Holder, Level
+from sessions.core.admission import end_feed_wait
 from sessions.core.push_state import Monitoring
 from sessions.stats.feed import Feed, text
 
 if TYPE_CHECKING:
+    import asyncio
+
     from actors.ipc.control import ControlLink
     from sessions.core.dispatcher import Dispatcher
     from sessions.core.session import Session
+
+FEED_BYTES_MIN: Final = 16 << 20
+"""Of lines that the router has yet to fetch. With more, the monitor clients are disconnected."""
+FETCH_SHARE: Final = 32
+"""One fetch takes this fraction of that limit, because the lines are copied often on their way."""
+WAIT_SECONDS_MAX: Final = 1.0
+"""If the router fetches nothing for so long, clients stop waiting for it."""
 
 logger = logging.getLogger("shardis")
 
@@ -48,6 +62,10 @@ class Monitors:
         self.clients: list[Session] = []
         self._untaken: deque[bytes] = deque()  # chunks not yet fetched by the router
         self._unshown: list[bytes] = []  # chunks received so far of an incomplete "feed-show"
+        self._feed_bytes_max = feed.bytes_max
+        self._held: deque[Session] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_router_overdue = False
 
     def tell_router(self, control: ControlLink[ToRouter]) -> None:
         """Arrange to notify the router over `control` whenever there are new MONITOR lines."""
@@ -60,6 +78,44 @@ class Monitors:
         self.feed.on = on
         if not on:
             self.feed.discard()
+        self._note_fetch()
+
+    def hold(self, session: Session) -> bool:
+        """Return whether a client must wait while the feed is behind. If so, resume it later."""
+        if self._is_router_overdue:
+            return False
+        self._held.append(session)
+        self._start_timer()
+        return True
+
+    def _start_timer(self) -> None:
+        if self._timer is None and self._held and self.dispatcher is not None:
+            self._timer = self.dispatcher.host.loop.call_later(WAIT_SECONDS_MAX, self._stop_waiting)
+
+    def _stop_waiting(self) -> None:
+        self._timer, self._is_router_overdue = None, True
+        self._resume()
+
+    def _resume(self) -> None:
+        while self._held and (self._is_router_overdue or not self.feed.is_behind):
+            end_feed_wait(self._held.popleft())
+        self._start_timer()
+        self.flush()
+
+    def _note_fetch(self) -> None:
+        """Fit the feed to the free memory, and let the clients continue soon."""
+        room = PRESSURE.binding_room_until(Level.REFUSE)
+        fitting = min(max(room * 2 // 3, FEED_BYTES_MIN), self._feed_bytes_max)
+        if fitting > 2 * self.feed.size:  # a lower limit must not cost the lines that it has
+            self.feed.bytes_max = fitting
+        self._is_router_overdue = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self.dispatcher is None:  # else the lines are reported with the clients' buffers
+            PRESSURE.report(Holder.CLIENTS, self.feed.size, kept=self.feed.size)
+        elif self._held:
+            self.dispatcher.host.loop.call_soon(self._resume)
 
     async def begin(self, session: Session, ask: Callable[[], Awaitable[bytes]]) -> bytes:
         """Run a client's MONITOR command, and return the raw reply.
@@ -109,7 +165,8 @@ class Monitors:
             case "monitored":
                 self.set_on(message["on"])
             case "feed-take":
-                lines, until_ns, lost = self.feed.take()
+                lines, until_ns, lost = self.feed.take(self.feed.bytes_max // FETCH_SHARE)
+                self._note_fetch()
                 self._untaken = split_chunks(lines)
                 return self._untaken.popleft(), until_ns, lost, len(self._untaken)
             case "feed-rest":

@@ -11,6 +11,10 @@ class Feed:
     bytes_max: int  # buffer limit; on overflow all lines are dropped, and `take` reports it
     on_due: Callable[[], Any] | None  # called when lines become available
     def __init__(self, table: NativeTable) -> None: ...
+    @property
+    def size(self) -> int: ...  # of the final lines
+    @property
+    def is_behind(self) -> bool: ...  # whether clients should wait for `take`
     def note_arguments(self, id: int, source: bytes, database: int, args: list[bytes]) -> None:
         """Record a command that no session has parsed, such as a script's or an EXEC's.
 

@@ -20,6 +20,7 @@ cdef extern from "strings.h" nogil:
 cdef enum:
     BYTES_MAX = 64 << 20
     TAKEN_BYTES_MAX = 4 << 20           # in one message
+    BEHIND_SHARE = 8                    # of `bytes_max`
     HEAD_BYTES_MAX = 64                 # of a line before its client
     KEEP_BYTES = 1 << 20                # a larger empty buffer is given back
 
@@ -81,7 +82,8 @@ cdef bint begin_line(Feed feed) noexcept:
     cdef char *p
     if unlikely(feed.lines.used > feed.bytes_max):
         feed.overrun = True
-        feed.lines.used = feed.settled = 0
+        feed.settled = 0
+        buffer_free(&feed.lines)
     if unlikely(feed.overrun):
         return False
     feed.last = feed.lines.used
@@ -110,6 +112,14 @@ cdef class Feed:
     def __dealloc__(self):
         free(self.hidden)
         buffer_free(&self.lines)
+
+    @property
+    def size(self):
+        return self.settled
+
+    @property
+    def is_behind(self):
+        return self.settled > self.bytes_max // <size_t>BEHIND_SHARE
 
     cdef bint begin(self, uint32_t id, bytes source, uint32_t database) except -1:
         """Begin a line; whether the command has one."""

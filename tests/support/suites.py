@@ -114,7 +114,7 @@ LONG = [
         shardis_command shared_state slowlog_blame startup_traps timeseries tls
         tools_follow_the_server transactions undated_writes virtual_cores""",
     ),
-    *files("integration", "client_memory incidents secrets verdicts"),
+    *files("integration", "client_crowds client_memory incidents secrets verdicts"),
     *files("pressure", "pressure"),
     *files("sim", "holding_back"),
     "integration/test_clients.py::test_redis_benchmark_*",

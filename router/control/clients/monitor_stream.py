@@ -20,12 +20,16 @@ from typing import Any, Final
 
 from actors.ipc.control import split_chunks
 from actors.ipc.messages import ShowFeed
+from actors.ipc.pressure import PRESSURE, Holder
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
+from sessions.net.holders import return_free_pages
 from sessions.stats.feed import merge
 
 ROUND_SECONDS: Final = 0.001
 """The pause between rounds, which lets lines be processed in batches."""
+TRIMMED_BYTES_MIN: Final = 4 << 20
+"""After so many bytes of lines, free pages are returned if MONITOR ends or memory is short."""
 
 
 class MonitorFeed:
@@ -42,6 +46,7 @@ class MonitorFeed:
         self.begun = 0  # the number of MONITOR commands so far
         self._rest = b""  # merged lines from after the start of the last round
         self._late: list[tuple[Child, Any]] = []  # replies that arrived after their round
+        self._untrimmed = 0
         self._changing = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -69,9 +74,16 @@ class MonitorFeed:
             self.due.clear()
             async with self._changing:
                 await self._round()
+                self._return_memory()
                 if not self.on:
                     return
             await asyncio.sleep(ROUND_SECONDS)
+
+    def _return_memory(self) -> None:
+        level = PRESSURE.report(Holder.CLIENTS, len(self._rest), kept=len(self._rest))
+        if self._untrimmed >= TRIMMED_BYTES_MIN and (level or not self.on):
+            self._untrimmed = 0
+            return_free_pages()
 
     async def _round(self) -> None:
         until_ns = time.monotonic_ns()
@@ -95,6 +107,8 @@ class MonitorFeed:
                 until_ns = min(until_ns, complete_until_ns)
                 self.due.set()
         lines, self._rest = merge(sources, until_ns)
+        self._untrimmed += len(lines)
+        sources.clear()
         if self._rest:
             self.due.set()
         viewers = list(self.viewers)

@@ -53,7 +53,7 @@ from router.worker.dispatch.stream_reads cimport add_stream_read, count_streams,
 from sessions.buffers.output cimport output_bytes, output_free
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_is_empty
-from sessions.core.rules cimport CLASS_NORMAL
+from sessions.core.rules cimport CLASS_NORMAL, is_short
 from sessions.core.session cimport (
     ATTENTION_SCRIPT, HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT,
 )
@@ -64,6 +64,9 @@ cdef enum:
     REPLY_BYTES_MAX = 8 << 20           # for all open transactions together
     REPLIES_EXPECTED_FIRST = 64         # the first estimate is this fraction of the above
     REPLY_DECAY = 8                     # a smaller reply lowers it by this fraction of the gap
+    UNKNOWN_REPLY_BYTES = 8 << 20       # see `expect_large_replies`
+    REPLIES_EXPECTED_MIN = 2
+    IDLE_MS = 50                        # after so long, the last replies say nothing about the next
     HOT_EXECS = 1024                    # a contended slot counts as hot for so many EXECs
     COORDINATED = -2                    # the shard of a transaction's place in its client's ring
     PHASE_BITS = 2                      # a run's sequence is the serial number, then the phase
@@ -88,6 +91,7 @@ cdef Knob BATCHED_REPLY_BYTES_MAX = knob("batched-reply-bytes", 16 << 10, lowest
 cdef uint64_t ID_COUNTER_MAX = (<uint64_t>1 << TRANSACTION_COUNTER_BITS) - 1
 cdef uint64_t FIRST_ID_COUNTER = ID_COUNTER_MAX - 3     # so that every test crosses the wrap
 cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
@@ -851,6 +855,17 @@ cdef bint has_room(Coordinator coordinator, uint8_t policy) noexcept:
         or (coordinator.reading + 1) * coordinator.reply_bytes <= coordinator.reply_bytes_max)
 
 
+cdef void expect_large_replies(Coordinator coordinator) noexcept:
+    """Open only as many transactions as the clients' memory allows if their replies are large.
+
+    Shards pause lock-free reads while the worker is behind. They cannot pause the others.
+    """
+    cdef uint64_t count = coordinator.batches.client_limit // <uint64_t>UNKNOWN_REPLY_BYTES
+    if count < REPLIES_EXPECTED_MIN or is_short(coordinator.batches):
+        count = REPLIES_EXPECTED_MIN
+    coordinator.reply_bytes = max(coordinator.reply_bytes, coordinator.reply_bytes_max // count)
+
+
 cdef Coordination admit(Coordinator coordinator, Session session, uint8_t policy, bint publishes):
     """The idle transaction that a client may start now. None: the client is resumed later."""
     cdef Coordination transaction
@@ -863,6 +878,11 @@ cdef Coordination admit(Coordinator coordinator, Session session, uint8_t policy
         session.state |= STATE_SHARD_FULL
         coordinator.waiting.append(session)
         return None
+    if unlikely(coordinator.batches.client_limit) and reads_values(policy) and (
+        not coordinator.orders_all or coordinator.reading == 0
+        and coordinator.batches.now_ms - coordinator.ended_ns // 1_000_000 > IDLE_MS
+    ):
+        expect_large_replies(coordinator)
     if unlikely(coordinator.idle is None):
         coordinator.idle = transaction = Coordination()
         transaction.coordinator = coordinator
@@ -1083,6 +1103,9 @@ cdef class Coordinator(Labeler):
         cdef Coordination transaction = admit(self, session, POLICY_EXEC, queue.flags & FLAG_PUBSUB)
         if transaction is None:
             return WAIT
+        if unlikely(self.batches.client_limit or is_short(self.batches)) and (
+                queue.flags & FLAG_READONLY and (queue.flags & FLAG_WRITE or session.watched)):
+            expect_large_replies(self)
         transaction.reset(session, POLICY_EXEC, id, queue.flags, 0)
         if queue.mixed:
             queue = self.spreader.spread(queue, &transaction.spreads)

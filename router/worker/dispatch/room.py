@@ -14,8 +14,6 @@ SHARE_OF_ROOM: Final = 8
 """One client's window, or the requests for one shard, may take this fraction of the room."""
 WINDOW_BYTES_MIN: Final = 512 << 10
 SHARD_BYTES_MIN: Final = 4 << 20
-FEED_BYTES_MIN: Final = 16 << 20
-"""Of the lines for MONITOR that the router has yet to fetch. With more, its clients are dropped."""
 
 
 class InFlightLimits:
@@ -25,7 +23,6 @@ class InFlightLimits:
         self._pacer = dispatcher.pacer
         self._window_bytes_max = self._pacer.reply_bytes_max
         self._shard_bytes_max = dispatcher.shard_bytes_max
-        self._feed_bytes_max = dispatcher.feed.bytes_max
 
     def update(self) -> None:
         self.fit(PRESSURE.room_until(Level.HOLD_BACK) if PRESSURE.is_enforced else UNLIMITED_BYTES)
@@ -35,4 +32,3 @@ class InFlightLimits:
         share = room // SHARE_OF_ROOM
         self._pacer.reply_bytes_max = min(max(share, WINDOW_BYTES_MIN), self._window_bytes_max)
         self._dispatcher.shard_bytes_max = min(max(share, SHARD_BYTES_MIN), self._shard_bytes_max)
-        self._dispatcher.feed.bytes_max = min(max(room // 2, FEED_BYTES_MIN), self._feed_bytes_max)

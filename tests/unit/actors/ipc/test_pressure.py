@@ -20,6 +20,7 @@ class Server:
     def __init__(self, monkeypatch, limit_mb=500):
         self.now_ms, self.keys, self.readings = 1_000_000, 0, 0
         self.free = self.own_free = self.limit = limit_mb * MB
+        self.real_free = container.UNLIMITED_BYTES
         self._monkeypatch, self.vitals = monkeypatch, Vitals(lambda: self.now_ms)
         for process in ROUTER, WORKER, SHARD:
             self.vitals.started(process, 10_000_000 + process)
@@ -31,7 +32,7 @@ class Server:
 
     def _read(self):
         self.readings += 1
-        return container.Reading(self.limit, self.free, self.own_free)
+        return container.Reading(self.limit, self.free, self.own_free, self.real_free)
 
     def leave(self, free_mb):
         self.free = self.own_free = int(free_mb * MB)
@@ -167,3 +168,40 @@ def test_readings_get_more_frequent_as_the_next_level_nears(server, free_mb, wai
         server.now_ms += step_ms
         server.board.poll()
         assert server.readings - before == readings
+
+
+def test_what_a_process_would_not_drop_shields_nobody(server):
+    for board in server.within(WORKER):
+        board.report(Holder.CLIENTS, 100 * MB, kept=95 * MB)
+    server.report(SHARD, Holder.SCRIPTS, 20)
+    server.leave(10)
+    assert server.board.held_bytes(Holder.CLIENTS) == 100 * MB
+    assert not server.claim(WORKER, Holder.CLIENTS)
+    assert server.claim(SHARD, Holder.SCRIPTS)
+
+
+@pytest.mark.parametrize(
+    ("keys_mb", "held_mb", "lasts_ms", "is_dropped"),
+    [(420, 20, 0, False), (300, 20, 1000, False), (300, 20, 999, True), (420, 40, 1000, True)],
+)
+def test_nobody_is_dropped_for_a_memory_limit_that_is_out_of_reach(
+    server, keys_mb, held_mb, lasts_ms, is_dropped
+):
+    server.keys = keys_mb * MB
+    server.report(WORKER, Holder.CLIENTS, held_mb)
+    server.leave(-30)
+    server.now_ms += lasts_ms
+    server.leave(-30)
+    assert bool(server.claim(WORKER, Holder.CLIENTS)) == is_dropped
+
+
+@pytest.mark.parametrize("change", ["it fits again", "the cgroup fills"])
+def test_a_server_that_ran_above_its_memory_limit_is_still_protected(server, change):
+    server.keys = 420 * MB
+    server.leave(-30)
+    server.report(WORKER, Holder.CLIENTS, 100)
+    server.leave(-130)
+    assert not server.claim(WORKER, Holder.CLIENTS)
+    server.real_free = (10 if change == "the cgroup fills" else 1000) * MB
+    server.leave(10 if change == "it fits again" else -130)
+    assert server.claim(WORKER, Holder.CLIENTS) == (20 * MB, False)

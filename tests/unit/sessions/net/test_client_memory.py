@@ -20,14 +20,16 @@ class Process:
         self.board = Mock(stall_seconds=3, free_bytes=0, limit_bytes=0, level=Level.HOLD_BACK)
         self.board.report.return_value = self.board.read.return_value = Level.HOLD_BACK
         self.board.claim_drop.return_value = None
-        self.board.room_until.return_value = 0
-        self.sessions = [Mock(id=number) for number in range(4)]
+        self.board.room_until.return_value = self.board.binding_room_until.return_value = 0
+        self.sessions = [Mock(id=number, unread=0) for number in range(4)]
         self.holders = Mock()
         self.now = 0
         monkeypatch.setattr(client_memory, "PRESSURE", self.board)
         monkeypatch.setattr(client_memory, "list_holders", self.holders)
         monkeypatch.setattr(client_memory, "review_held", Mock())
-        self.memory = client_memory.ClientMemory(Mock(), Mock(), Mock())
+        monkeypatch.setattr(client_memory, "in_flight_bytes", lambda _: 0)
+        monkeypatch.setattr(client_memory, "unread_bytes", lambda session: session.unread)
+        self.memory = client_memory.ClientMemory(Mock(), Mock(), Mock(), Mock())
 
     def check(self, *clients: tuple[int, int | None]) -> tuple[int, int]:
         """Return the MiB that are reported as held, and as stalled."""
@@ -77,3 +79,28 @@ def test_the_largest_go_first_and_only_as_many_as_needed(
         process.board.claim_drop.return_value = drop if second == 3 else None
         process.check((9, 0), (12, 0), (15, 0), (100, second))
     assert [one.id for one in process.sessions if one.evict.called] == victims
+
+
+@pytest.mark.parametrize(
+    ("size", "unread_kib", "kind", "is_dropped"),
+    [
+        (3, 0, "normal", False),
+        (4, 0, "normal", True),
+        (1, 255, "normal", False),
+        (1, 256, "normal", True),
+        (1, 0, "pubsub", True),
+    ],
+)
+def test_a_client_that_makes_progress_goes_only_if_that_helps(
+    process: Process, size: int, unread_kib: int, kind: str, is_dropped: bool
+) -> None:
+    process.sessions[0].configure_mock(unread=unread_kib << 10, kind=kind)
+    process.board.claim_drop.return_value = Drop(500 * MIB, False)
+    process.check((size, 0))
+    assert process.sessions[0].evict.called == is_dropped
+    assert process.board.report.call_args.kwargs == {"kept": 0 if is_dropped else size * MIB}
+
+
+def test_a_small_client_gets_its_seconds_even_at_the_last_step(process: Process) -> None:
+    process.board.stall_seconds = 0.5
+    assert [process.check((1, 7), (10, 7))[1] for _ in range(4)] == [0, 10, 10, 11]

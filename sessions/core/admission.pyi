@@ -1,0 +1,3 @@
+from sessions.core.session import Session
+
+def end_feed_wait(session: Session) -> None: ...

@@ -1,0 +1,40 @@
+"""While memory is short, a process reads large requests in turn. The others wait in their sockets.
+
+An *upload* is a large request that is still arriving: one command, an open MULTI block, or input
+behind a command that waits. Small requests never wait here, and neither do replication links.
+
+Contract
+1. Uploads are read, oldest first, as long as they fit in the budget. The budget also covers the
+   finished ones until they are answered, unless they are waiting for some client.
+2. The oldest upload that is not slow is read even if it does not fit, so any size gets through.
+3. A slow upload keeps its share but holds nobody up, and a silent one loses its turn. So a client
+   that waits for another connection before it sends the rest causes no deadlock.
+4. A client's next upload joins the end of the line.
+
+The driver asks `allowance` before each read, and does not poll a session for input while it
+`is_waiting`. It calls `advance` after each tick, and several times a second after `on_waiting`.
+"""
+
+cimport cython
+from libc.stdint cimport int64_t
+
+from sessions.core.session cimport Session
+
+
+@cython.final
+cdef class Intake:
+    cdef readonly bint is_on            # False: nothing else needs to be called
+    cdef readonly size_t waiting        # the number of sessions that wait
+    cdef public object on_waiting       # called when that is no longer 0; or None
+    cdef dict uploads                   # session -> Upload, oldest first
+    cdef size_t budget
+    cdef size_t used
+    cdef bint has_room                  # see `limit`
+    cdef bint has_leader                # see 2
+    cdef int64_t led_ms                 # when there last was one
+
+    # How many bytes may be read from it now. 0: it waits.
+    cpdef size_t allowance(self, Session session, int64_t now_ms) except? 0
+    cpdef bint is_waiting(self, Session session) except -1
+    # Return the sessions whose wait has ended. O(uploads)
+    cpdef list advance(self, int64_t now_ms)

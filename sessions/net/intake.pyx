@@ -1,0 +1,191 @@
+"""See intake.pxd."""
+
+cimport cython
+from libc.stdint cimport SIZE_MAX, int64_t
+
+from sessions.buffers.input cimport input_size
+from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.session cimport (
+    ATTENTION_MULTI, CLASS_REPLICA, STATE_BARRIER, STATE_CLOSED, STATE_CLOSING, STATE_PAUSED,
+    STATE_SHARD_FULL, STATE_THROTTLED, STATE_UNREAD, Session, is_short,
+)
+
+cdef enum:
+    SMALL_BYTES_MAX = 32 << 10
+    FIRST_READ_BYTES = 16 << 10     # of a request of unknown size, while turns are scarce
+    SHARE_BYTES_MIN = 128 << 10
+    GUESSED_BYTES = 1 << 20         # a block or a command of many arguments does not tell its size
+    OPTIONS_MAX = 4                 # arguments behind a large value that are taken for small
+    BRISK_BYTES = 64 << 10          # an upload that takes longer than SLOW_MS for this is slow
+    SLOW_MS = 100
+    NO_ROOM_SLOW_MS = 1000
+    SILENT_MS = 300
+
+
+@cython.final
+cdef class Upload:
+    cdef size_t size            # as last seen
+    cdef size_t brisk_size      # at `brisk_ms`
+    cdef size_t sent            # the size of the client's last upload, until it is answered
+    cdef int64_t grown_ms
+    cdef int64_t brisk_ms
+    cdef bint is_finished
+    cdef bint has_turn
+    cdef bint is_waiting        # it has input, but no turn
+
+
+cdef inline size_t received_bytes(Session session) noexcept:
+    return input_size(&session.input) + (
+        session.waiting.raw.used if session.attention & ATTENTION_MULTI else 0)
+
+
+cdef inline size_t expected_bytes(Session session) noexcept:
+    return received_bytes(session) + (session.wanted if session.input.buffer.used else 0)
+
+
+cdef inline size_t share_of(Session session) noexcept:
+    cdef bint is_open_ended = session.attention & ATTENTION_MULTI or (
+        session.input.progress.validated and session.input.progress.args_left > 1 + OPTIONS_MAX)
+    return max(expected_bytes(session),
+               <size_t>GUESSED_BYTES if is_open_ended else <size_t>SHARE_BYTES_MIN)
+
+
+cdef size_t unanswered_bytes(Session session, Upload upload) noexcept:
+    """Its requests that the server will finish without any client's help."""
+    if ring_is_empty(&session.ring) and not session.state & STATE_BARRIER:
+        upload.sent = 0
+    if (session.blocked or session.waits_for_keys or session.state & STATE_UNREAD
+            or session.reader is not None):
+        return 0
+    cdef size_t size = max(<size_t>session.ring.bytes + session.running_bytes, upload.sent)
+    if session.state & (STATE_PAUSED | STATE_SHARD_FULL | STATE_THROTTLED):
+        size += received_bytes(session)
+    return size
+
+
+cdef void observe(Session session, Upload upload, int64_t now_ms) noexcept:
+    cdef size_t size = received_bytes(session)
+    if upload.is_finished:
+        return
+    if size < upload.size:
+        upload.is_finished, upload.sent = not upload.is_waiting, upload.size - size
+        upload.brisk_size = size
+    elif size > upload.size:
+        upload.grown_ms = now_ms
+        if size >= upload.brisk_size + <size_t>BRISK_BYTES:
+            upload.brisk_size, upload.brisk_ms = size, now_ms
+    upload.size = size
+
+
+cdef void begin_turn(Intake intake, Upload upload, int64_t now_ms) noexcept:
+    intake.waiting -= upload.is_waiting
+    upload.has_turn, upload.is_waiting = True, False
+    upload.grown_ms = upload.brisk_ms = now_ms
+
+
+@cython.final
+cdef class Intake:
+    def __cinit__(self):
+        self.uploads = {}
+        self.budget = SIZE_MAX
+
+    def limit(self, size_t budget, bint has_room):
+        """Without room, slow uploads are overtaken less readily, and a stuck shard never is."""
+        self.is_on, self.budget, self.has_room = True, budget, has_room
+
+    def lift(self):
+        """End the limit with the next `advance`."""
+        self.budget = SIZE_MAX
+
+    cpdef size_t allowance(self, Session session, int64_t now_ms) except? 0:
+        if session.id == 0 or session.output_class == CLASS_REPLICA or (
+                session.state & STATE_CLOSING):
+            return SIZE_MAX
+        cdef Upload last = self.uploads.get(session), upload = last
+        if last is not None:
+            observe(session, last, now_ms)
+            if last.is_waiting:     # it is not polled, so it has hung up: read it to its end
+                begin_turn(self, last, now_ms)
+            if last.has_turn and not last.is_finished:
+                return SIZE_MAX
+        if last is None or last.is_finished:
+            if expected_bytes(session) <= SMALL_BYTES_MAX:
+                return FIRST_READ_BYTES if self.waiting or is_short(session.rules) else SIZE_MAX
+            upload = Upload.__new__(Upload)
+            upload.size = upload.brisk_size = received_bytes(session)
+            if last is not None:
+                upload.sent = last.sent
+                del self.uploads[session]
+            self.uploads[session] = upload
+            if not self.waiting and (self.used + share_of(session) <= self.budget or (
+                    self.used <= self.budget and not self.has_leader)):
+                self.used += share_of(session)
+                self.has_leader = True
+                begin_turn(self, upload, now_ms)
+                return SIZE_MAX
+        upload.is_waiting = True
+        self.waiting += 1
+        if self.waiting == 1 and self.on_waiting is not None:
+            self.on_waiting()
+        return 0
+
+    cpdef bint is_waiting(self, Session session) except -1:
+        cdef Upload upload = self.uploads.get(session) if self.waiting else None
+        return upload is not None and upload.is_waiting
+
+    cpdef list advance(self, int64_t now_ms):
+        cdef Session session
+        cdef Upload upload
+        cdef list ended = [], admitted = []
+        cdef size_t size
+        cdef int64_t slow_ms = SLOW_MS if self.has_room else NO_ROOM_SLOW_MS
+        cdef bint may_lead, is_full = False
+        self.used, self.has_leader = 0, False
+        for session, upload in self.uploads.items():
+            if session.state & STATE_CLOSED or session.output_class == CLASS_REPLICA:
+                ended.append(session)
+                continue
+            observe(session, upload, now_ms)
+            size = unanswered_bytes(session, upload)
+            self.used += size
+            if not upload.is_waiting and now_ms - upload.grown_ms > max(slow_ms, SILENT_MS):
+                upload.is_finished = True
+            if upload.is_finished and not size:
+                ended.append(session)
+        for session in ended:
+            self.waiting -= (<Upload>self.uploads.pop(session)).is_waiting
+        # One stuck shard must not stop the uploads to the others.
+        may_lead = self.used <= self.budget or (self.has_room and now_ms - self.led_ms > slow_ms)
+        for session, upload in self.uploads.items():
+            if upload.is_finished:
+                continue
+            size = share_of(session)
+            if upload.has_turn and now_ms - upload.brisk_ms > slow_ms:
+                self.used += size
+                continue
+            is_full |= self.used + size > self.budget
+            if is_full and (self.has_leader or not (may_lead or upload.has_turn)):
+                upload.has_turn = False
+                if upload.is_waiting:
+                    session.active_ms = now_ms      # it is not idle
+                continue
+            self.used += size
+            self.has_leader, self.led_ms = True, now_ms
+            if upload.is_waiting:
+                admitted.append(session)
+            if not upload.has_turn:
+                begin_turn(self, upload, now_ms)
+        if self.budget == SIZE_MAX:
+            self.is_on = False
+            self.uploads.clear()
+        return admitted
+
+    def check(self):
+        """Raise AssertionError if an invariant is broken. O(uploads)"""
+        cdef Upload upload
+        cdef size_t waiting = 0
+        for upload in self.uploads.values():
+            waiting += upload.is_waiting
+            assert not (upload.is_waiting and (upload.has_turn or upload.is_finished))
+        assert waiting == self.waiting
+        assert self.is_on or not self.uploads

@@ -1,0 +1,169 @@
+"""Large requests are read in turn. The test is the driver, the clock and the shards."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from sessions.net.intake import Intake
+from tests.support.resp_client import encode
+from tests.support.rig import Rig, reply_to
+
+KIB = 1 << 10
+READ_BYTES = 64 * KIB
+BUDGET = 1000 * KIB
+
+
+class Writer:
+    """A client with one SET in its socket, of which the first read has arrived."""
+
+    def __init__(self, driver: Driver, size: int, shard: int) -> None:
+        self.driver, self.client = driver, driver.rig.client()
+        self.session, self.socket = self.client.session, b""
+        self.request = encode("SET", driver.rig.key(shard), bytes(size))
+        self.send()
+
+    def send(self) -> None:
+        self.socket += self.request
+        self.read()
+
+    def read(self, size: int = READ_BYTES) -> bool:
+        """Return whether it was allowed."""
+        intake = self.driver.intake
+        if intake.is_waiting(self.session):
+            return False
+        if size := min(size, intake.allowance(self.session, self.driver.now_ms)):
+            data, self.socket = self.socket[:size], self.socket[size:]
+            self.session.push(data)
+        return bool(size)
+
+    def finish(self) -> None:
+        while self.socket:
+            assert self.read()
+
+
+class Driver:
+    def __init__(self) -> None:
+        self.rig, self.intake, self.now_ms = Rig(2), Intake(), 1_000_000
+        self.intake.limit(BUDGET, True)
+
+    def writers(self, *sizes_kib: int, shard: int = 0) -> list[Writer]:
+        return [Writer(self, size * KIB, shard) for size in sizes_kib]
+
+    def advance(self, elapsed_ms: int = 0) -> list[object]:
+        self.now_ms += elapsed_ms
+        self.rig.tick()
+        admitted: list[object] = [*self.intake.advance(self.now_ms)]
+        self.intake.check()
+        return admitted
+
+    def answer(self) -> None:
+        for shard in self.rig.shards:
+            self.rig.tick()
+            for run in shard.runs():
+                shard.answer(reply_to(run, b"+OK\r\n" * len(run.commands)))
+
+
+@pytest.fixture
+def driver() -> Driver:
+    return Driver()
+
+
+def test_uploads_that_fit_are_read_together_and_the_next_when_one_is_answered(driver: Driver):
+    first, _, third, fourth = writers = driver.writers(400, 400, 400, 400)
+    assert [one.read() for one in writers] == [True, True, False, False]
+    first.finish()
+    assert driver.advance() == []
+    driver.answer()
+    assert driver.advance() == [third.session]
+    assert not fourth.read()
+
+
+def test_an_upload_above_the_budget_is_read_alone(driver: Driver):
+    first, second = driver.writers(3000, 3000)
+    assert [first.read(), second.read()] == [True, False]
+    while first.socket:
+        assert first.read()
+        assert driver.advance(50) == []
+    driver.answer()
+    assert driver.advance() == [second.session]
+
+
+def test_small_requests_and_replication_links_never_wait(driver: Driver):
+    assert [one.read() for one in driver.writers(3000, 3000)] == [True, False]
+    small, link = driver.writers(30, 3000)
+    link.session.become_link()
+    small.finish()
+    link.finish()
+
+
+@pytest.mark.parametrize("trickle", [0, 100])
+def test_a_silent_or_slow_upload_holds_nobody_up(driver: Driver, trickle: int):
+    slow, other = driver.writers(3000, 400)
+    assert [slow.read(), other.read()] == [True, False]
+    driver.advance()
+    for admitted in [], [other.session]:
+        assert not trickle or slow.read(trickle)
+        assert driver.advance(60) == admitted
+    other.finish()
+    slow.finish()
+
+
+def test_a_client_that_keeps_writing_joins_the_end_of_the_line(driver: Driver):
+    busy, other = driver.writers(1200, 1200)
+    assert [busy.read(), other.read()] == [True, False]
+    driver.advance()
+    busy.finish()
+    assert driver.advance() == []
+    busy.send()
+    assert not all(busy.read() for _ in range(3))
+    driver.answer()
+    assert driver.advance() == [other.session]
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_stuck_shard_is_overtaken_only_while_there_is_room(driver: Driver, has_room: bool):
+    driver.intake.limit(BUDGET, has_room)
+    (stuck,), (other,) = driver.writers(3000), driver.writers(400, shard=1)
+    assert [stuck.read(), other.read()] == [True, False]
+    driver.advance()
+    stuck.finish()
+    assert driver.advance(50) == []
+    assert driver.advance(5000) == [other.session] * has_room
+
+
+def test_a_closed_client_gives_up_its_turn_and_its_place(driver: Driver):
+    first, second, third = writers = driver.writers(900, 900, 900)
+    assert [one.read() for one in writers] == [True, False, False]
+    first.session.abort()
+    second.session.abort()
+    assert driver.advance() == [third.session]
+    assert driver.intake.waiting == 0
+
+
+def test_all_continue_when_the_limit_is_lifted(driver: Driver):
+    writers = driver.writers(900, 900, 900)
+    assert [one.read() for one in writers] == [True, False, False]
+    driver.intake.lift()
+    assert driver.advance() == [one.session for one in writers[1:]]
+    assert not driver.intake.is_on
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_every_upload_ends_and_brisk_ones_stay_within_the_budget(driver: Driver, seed: int):
+    rng, has_pauses = random.Random(seed), seed % 2
+    writers = [Writer(driver, rng.randint(1, 600 * KIB), rng.randrange(2)) for _ in range(30)]
+    for _ in range(5000):
+        for one in rng.sample(writers, len(writers)):
+            if one.socket and (not has_pauses or rng.random() < 0.3):
+                one.read()
+        begun = [one for one in writers if len(one.socket) < len(one.request) - READ_BYTES]
+        held = sum(len(one.request) for one in begun if not one.client.received)
+        assert has_pauses or held <= BUDGET + 600 * KIB
+        if rng.random() < 0.5:
+            driver.answer()
+        driver.advance(rng.choice([1, 200]) if has_pauses else 1)
+        if all(one.client.received for one in writers):
+            break
+    assert [one.client.received for one in writers] == [b"+OK\r\n"] * len(writers)
