@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from sessions.core.session import Session
 
 ORPHAN_SECONDS_MAX: Final = 60.0
+DISCARDED_BYTES_MAX: Final = 64 << 10
+"""Output is copied as it is taken, and a client may leave much of it unread."""
 
 
 class Orphan:
@@ -34,7 +36,8 @@ class Orphan:
         session.end_input()
 
     def flush_session(self, session: Session) -> None:
-        session.take_output()
+        while session.take_output(DISCARDED_BYTES_MAX):
+            pass
         if session.ended or session.waits_indefinitely:
             self.close_session(session)
 
