@@ -9,11 +9,21 @@ import itertools
 import subprocess
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
-from tests.pressure.scene import NOISE, REPLY_SECONDS_MAX, TREE, Limited, Scene, small_value
+from tests.pressure.scene import (
+    NOISE,
+    REPLY_SECONDS_MAX,
+    TREE,
+    Connection,
+    Limited,
+    Scene,
+    small_value,
+)
 from tests.support import processes
 from tests.support.replicas import info
+from tests.support.resp_client import encode
 from tests.support.servers import Oracle
 
 Holder = Callable[[Scene, Random, bool], None]
@@ -55,6 +65,19 @@ def many_clients(scene: Scene, rng: Random, _: bool) -> None:
                 client.send([("GET", key)])
             for client in clients[first : first + 100]:
                 client.read()
+
+
+def uploads(scene: Scene, rng: Random, _: bool) -> None:
+    count, megabytes = rng.choice([(30, 8), (300, 1)])
+    request = encode("SET", "upload", NOISE * megabytes)
+
+    def upload(client: Connection) -> None:
+        while scene.goes_on(1):
+            client.socket.sendall(request)
+            client.read()
+
+    with ThreadPoolExecutor(count) as pool:
+        list(pool.map(upload, [scene.connect() for _ in range(count)]))
 
 
 def blocks(scene: Scene, rng: Random, is_stalled: bool) -> None:

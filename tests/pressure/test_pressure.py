@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.pressure.holders import HOLDERS, MAY_STALL, Holder, replica
+from tests.pressure.holders import HOLDERS, MAY_STALL, Holder, replica, uploads
 from tests.pressure.scene import LIMIT_BYTES, MIB, Limited, Scene
 from tests.support import processes
 from tests.support.memory_peak import MemoryPeak
@@ -29,6 +29,8 @@ from tests.support.servers import Oracle, Server
 
 SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20").split(",")]
 LONG_SECONDS = float(os.environ.get("SHARDIS_PRESSURE_SECONDS", 1800))
+UPLOADS_EVERY = 5
+"""One in so many seeds adds many writers of large values to its holders."""
 LOAD_SECONDS = 8.0
 RETURN_SECONDS = 20.0
 KEPT_BYTES_MAX = 40 * MIB
@@ -58,7 +60,10 @@ class Draw:
         rng = random.Random(seed)
         holders = rng.sample(HOLDERS, rng.randint(2, 4))
         stalls = {one: one in MAY_STALL and rng.random() < 0.4 for one in holders}
-        return cls(seed, rng.choice([1, 1, 2]), rng.choice([1, 1, 2]), rng.random() < 0.3, stalls)
+        shape = rng.choice([1, 1, 2]), rng.choice([1, 1, 2]), rng.random() < 0.3
+        if seed % UPLOADS_EVERY == 1:
+            stalls[uploads] = False
+        return cls(seed, *shape, stalls)
 
     @property
     def options(self) -> tuple[str, ...]:
