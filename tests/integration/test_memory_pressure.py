@@ -65,7 +65,7 @@ def test_protection_can_be_switched_off_and_keys_above_the_limit_are_reported(ow
         fill(client)
         assert client.call("CONFIG", "SET", "memory-protection", "no") == OK
         until(lambda: client.call("SET", "a", 1) == OK)
-        assert client.call("SETRANGE", "large", LIMIT // 2, "x").startswith(b":")
+        assert client.call("SETRANGE", "large", LIMIT * 3 // 4, "x").startswith(b":")
         assert client.call("CONFIG", "SET", "memory-protection", "yes") == OK
         until(lambda: "The keys alone take more than memory-limit" in server.log())
         assert client.call("SET", "a", 2) == OK
