@@ -1,11 +1,13 @@
 """A failover group in 512 MB a member, whose cache fills the memory beside jobs and sessions.
 
 It runs examples/cache_and_queue.conf, with redis-py and BullMQ as clients. SHARDIS_GROUP_SECONDS
-sets the length of the first test. Run it with `-s` to see each member's peak and drops.
+sets the length of the first test. With `-s`, it prints each new peak with its member, processes and
+time, and at the end, even after a failure, every client or copy that a member dropped.
 """
 
 import contextlib
 import os
+import re
 import subprocess
 import threading
 import time
@@ -34,6 +36,8 @@ LIMIT = 512 * MB
 SECONDS = float(os.environ.get("SHARDIS_GROUP_SECONDS", "1800"))
 PATIENCE_SECONDS = 300
 SESSIONS, SUBSCRIBERS = 5000, 3
+DROPPED = re.compile(r" # .*(disconnect|clos|drop|evict)|Connection with replica", re.IGNORECASE)
+LEVEL = re.compile(r"Memory is short \(level (\d)")
 
 
 class Application(contextlib.ExitStack):
@@ -77,7 +81,10 @@ class Application(contextlib.ExitStack):
             length = random.randint(1000, 10_000) * (15 if random.random() < 0.01 else 1)
             pipeline.set(f"page:{self._pages}", bytes(length))
             self._pages, size = self._pages + 1, size + length
+        began = time.monotonic()
         pipeline.execute()
+        if size > 10 * MB:
+            print(time.strftime("%T"), f"{size >> 20} MB in {time.monotonic() - began:.1f} s")
         self.written += size
         self._stop.wait(size / MB / self.megabytes)
 
@@ -129,47 +136,71 @@ def settled(group):
     return group.primary()
 
 
-def drops(server):
-    return {name: n for name, n in info(server, "memory").items() if "_drops_" in name and n != "0"}
+class Member(MemoryPeak):
+    """One server of the group, and its peak."""
+
+    def __init__(self, server, role):
+        super().__init__(server.pid)
+        self.server, self.role, self._shown = server, role, 0
+
+    def check_limit(self):
+        if (peak := self.peak_bytes()) > self._shown:
+            print(f"{self.role}: new peak of {self.moment}")
+            self._shown = peak
+        assert peak < LIMIT, f"the {self.role} took {self.moment}"
+
+    def report(self):
+        lines = self.server.log(10**6).splitlines()
+        levels = Counter(match[1] for line in lines if (match := LEVEL.search(line)))
+        others = [line for line in lines if not LEVEL.search(line)]
+        dropped = list(filter(DROPPED.search, others))
+        warnings = [line for line in others if " # " in line and line not in dropped]
+        print(f"\n{self.role} on port {self.server.port}: peak of {self.moment}")
+        print("Times at each step:", dict(sorted(levels.items())))
+        print("Dropped:", *dropped or ["nothing"], sep="\n  ")
+        print("Other warnings:", *warnings or ["none"], sep="\n  ")
+        with contextlib.suppress(OSError, EOFError):
+            fields = info(self.server, "memory") | info(self.server, "stats")
+            counted = "_drops_|^sync_(full|partial)|evicted_clients|_disconnections"
+            print({name: n for name, n in fields.items() if re.search(counted, name) and n != "0"})
 
 
 def test_it_stays_within_its_limit_while_a_replica_freezes(group, packages, tmp_path):  # noqa: F811
     primary, random, log = group.primary(), Random(0), tmp_path / "queue.log"
-    frozen = next(server for server in group.servers if server is not primary)
+    frozen, healthy = (server for server in group.servers if server is not primary)
+    roles = {primary: "primary", frozen: "frozen replica", healthy: "healthy replica"}
     with contextlib.ExitStack() as stack:
-        peaks = {one: stack.enter_context(MemoryPeak(one.pid)) for one in group.servers}
+        members = [stack.enter_context(Member(*pair)) for pair in roles.items()]
+        for member in reversed(members):
+            stack.callback(member.report)
         application = stack.enter_context(
             Application(primary.front, megabytes=6, largest_block=4000)
         )
+        stack.callback(lambda: print(f"{application.written >> 20} MB; {application.errors}"))
         stack.enter_context(job_queue(SimpleNamespace(port=primary.front), packages, log))
         until(lambda: info(primary, "stats")["evicted_keys"] != "0", PATIENCE_SECONDS)
-        deadline, freezes = time.monotonic() + SECONDS, 0
+        deadline = time.monotonic() + SECONDS
         while time.monotonic() < deadline:
             for server in group.servers:
                 server.ask("BGSAVE SCHEDULE")
             time.sleep(random.uniform(0, 10))
+            seconds = random.choice([3, 12, 40])
+            print(time.strftime("%T"), f"freezing a replica for {seconds} s")
             with contextlib.ExitStack() as freeze:
                 for pid in frozen.pids():
                     freeze.enter_context(processes.stopped(pid))
-                time.sleep(random.choice([3, 12, 40]))
-            freezes += 1
+                time.sleep(seconds)
             assert settled(group) is primary
             await_jobs(log, "completed")
             time.sleep(random.uniform(5, 25))
-            assert max(peak.peak_bytes() for peak in peaks.values()) < LIMIT
+            for member in members:
+                member.check_limit()
         application.check_sessions()
-        stats = info(primary, "stats")
-        print(f"\n{freezes} freezes, {application.written >> 20} MB written; {application.errors}")
-        print({name: stats[name] for name in ("sync_full", "sync_partial_ok", "evicted_clients")})
-        for server, peak in peaks.items():
-            role = {primary: "primary", frozen: "frozen replica"}.get(server, "healthy replica")
-            print(f"{role}: peak {peak.peak_bytes() >> 20} MB, drops {drops(server)}")
-            lines = server.log(10**6).splitlines()
-            print(*(line for line in lines if " # " in line or "Memory is" in line), sep="\n")
-            assert role != "healthy replica" or sum("Full resync from" in x for x in lines) == 1
+        assert healthy.log(10**6).count("Full resync from") == 1
         assert not application.errors
-        assert stats["evicted_clients"] == "0"
+        assert info(primary, "stats")["evicted_clients"] == "0"
         assert min(application.heard.values()) > application.published - 10
+    assert max(member.peak_bytes() for member in members) < LIMIT
 
 
 def test_only_the_cache_is_lost_in_a_split_a_failover_and_a_restart(group, packages, tmp_path):  # noqa: F811

@@ -15,6 +15,7 @@ import threading
 import time
 from pathlib import Path
 from types import TracebackType
+from typing import NamedTuple
 
 from tests.support import processes
 
@@ -38,6 +39,27 @@ def _rss_bytes(pids: list[int]) -> int:
     return pages * PAGE_BYTES
 
 
+def _name(pid: int) -> str:
+    one = processes.process(pid)
+    return one.name if one else str(pid)
+
+
+class Moment(NamedTuple):
+    """One reading of the PSS."""
+
+    time: float  # since the epoch, like a server's log
+    processes: dict[int, tuple[str, int]]  # name and bytes, by PID
+
+    @property
+    def size(self) -> int:
+        return sum(size for _, size in self.processes.values())
+
+    def __str__(self) -> str:
+        clock = time.strftime("%T", time.localtime(self.time)) + f"{self.time % 1:.3f}"[1:]
+        parts = ", ".join(f"{name} {size >> 20}" for name, size in self.processes.values())
+        return f"{self.size / (1 << 20):.1f} MB at {clock} ({parts})"
+
+
 class MemoryPeak:
     """Samples in a thread for the duration of a `with` block.
 
@@ -49,6 +71,7 @@ class MemoryPeak:
         self._pid = pid
         self._pids: list[int] = []
         self._peak = 0
+        self.moment = Moment(time.time(), {})  # of the peak
         self._rss_excess = 0
         self._lock = threading.Lock()
         self._stop = threading.Event()
@@ -89,10 +112,13 @@ class MemoryPeak:
         with self._lock:
             pids = self._pids
             rss = _rss_bytes(pids)
-            pss = processes.memory_bytes(pids, "Pss")
+            sizes = {pid: processes.memory_bytes([pid], "Pss") for pid in pids}
+            pss = sum(sizes.values())
             # The smaller RSS errs towards another reading, not towards a missed peak.
             self._rss_excess = min(rss, _rss_bytes(pids)) - pss
-            self._peak = max(self._peak, pss)
+            if pss > self._peak:
+                named = {pid: (_name(pid), size) for pid, size in sizes.items()}
+                self._peak, self.moment = pss, Moment(time.time(), named)
             return pss
 
     def _run(self) -> None:
