@@ -4,9 +4,9 @@
       | in a spill file | in memory, as segments    |
 
 A segment is an anonymous mapping, so its pages return to the kernel when it is freed; or the start
-of a view of large data that was appended without a copy. Freed mappings are reused until
-`free_spares`, because new pages cost page faults. replication/spill.py keeps the part before
-`memory_start`.
+of a view of large data that was appended without a copy, whose pages return too once nobody else
+refers to it. Freed mappings are reused until `free_spares`, because new pages cost page faults.
+replication/spill.py keeps the part before `memory_start`.
 """
 
 import mmap
@@ -14,10 +14,15 @@ import mmap
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.memoryview cimport PyMemoryView_GET_BUFFER
+from cpython.ref cimport PyObject
 from libc.stdint cimport int64_t
 from libc.string cimport memcpy
 
 from protocol.native_knobs cimport Knob, at_least, knob, observed
+from shards.memory.moves cimport release_range
+
+cdef extern from "Python.h":
+    Py_ssize_t reference_count "Py_REFCNT"(PyObject *)
 
 # The unit of trimming, as in Redis.
 cdef int64_t BLOCK = 16 * 1024
@@ -46,12 +51,13 @@ cdef class Backlog:
 
     cdef readonly int64_t start, end
     cdef int64_t first          # the offset of the first segment
+    cdef int64_t released       # shared data has returned its pages before this offset
     cdef dict segments          # memoryviews, by the offset at which they start
     cdef object last
     cdef list spares
 
     def __init__(self, int64_t offset):
-        self.start = self.end = self.first = offset
+        self.start = self.end = self.first = self.released = offset
         self.segments = {}
         self.spares = []
 
@@ -121,16 +127,30 @@ cdef class Backlog:
 
     cdef _free_before(self, int64_t offset, int64_t spare_bytes_max, int64_t waste_max):
         cdef int64_t before = self.first, size = SEGMENT.value, at
+        if offset - before >= SHARED_MIN.value:
+            spare_bytes_max = 0     # the data that takes its place is probably shared
         while self.first + size <= offset:
             segment = self.segments.pop(self.first)
-            if not is_shared(segment) and len(self.spares) * size < spare_bytes_max:
-                self.spares.append(segment)
             self.first += size
+            if is_shared(segment):
+                self._release_pages(segment, size)
+            elif len(self.spares) * size < spare_bytes_max:
+                self.spares.append(segment)
         view = self.segments.get(self.first) if self.first > before else None
         if view is not None and is_shared(view) and len(view) * waste_max <= len(view.obj):
             for at in range(len(view) // size):
                 segment = self.segments[self.first + at * size] = self._new_segment()
                 memcpy(data_of(segment), data_of(view) + at * size, size)
+
+    cdef _release_pages(self, view, int64_t size):
+        """Return the pages of shared data up to the end of this segment, which precedes `first`."""
+        cdef bytes data = view.obj
+        cdef const char *floor = PyBytes_AS_STRING(data)
+        cdef const char *last = data_of(view) + size
+        cdef int64_t length = min(self.first - self.released, <int64_t>(last - floor))
+        if reference_count(<PyObject *>data) == 2:      # `data`, and all views together
+            release_range(floor, last - length, last)
+            self.released = self.first
 
     def free_spares(self, int64_t kept_bytes):
         del self.spares[kept_bytes // SEGMENT.value:]

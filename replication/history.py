@@ -67,6 +67,8 @@ class History:
         self.on_append: Callable[[bytes], None] = lambda data: None
         # Given the length of new data, returns how many of its last bytes the backlog needs.
         self.bytes_needed: Callable[[int], int] = lambda length: length
+        # Given the length of data that is sure to follow, trims what it will push out.
+        self.make_room: Callable[[int], None] = lambda length: None
         self.on_new_id: Callable[[], None] = lambda: None  # must make the replicas reconnect
 
     @property

@@ -253,6 +253,7 @@ cdef class Applier:
         dispatcher = self._dispatcher
         self._splitter.report(round, dispatcher.counts, dispatcher.feed, self._source)
         if round.is_large:
+            self._history.make_room(round.length)
             self._splitter.consume(round, self._history.bytes_needed(round.length))
         else:
             self._splitter.consume(round)

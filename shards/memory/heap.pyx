@@ -65,6 +65,15 @@ def tune_allocator() -> None:
     mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
 
 
+def map_large_buffers(int size) -> None:
+    """Keep buffers of `size` bytes or more out of the heap, so that their pages always return.
+
+    Otherwise glibc raises that threshold with each one that is freed, up to 32 MiB.
+    """
+    mallopt(M_MMAP_THRESHOLD, size)
+    mallopt(M_TRIM_THRESHOLD, 2 * size)
+
+
 def trim_memory() -> None:
     """Give free memory back to the system at once, for MEMORY PURGE. O(free memory)"""
     with nogil:
