@@ -1,8 +1,8 @@
 """Keeps what the replicator holds for replicas and backups within the free memory.
 
 It holds the stream of a copy that lags or syncs, the part of a snapshot that a receiver has yet to
-read, and writes that wait behind a slow shard. When memory is short, the first two move to disk.
-If that does not suffice, actors/ipc/pressure decides whether one of them is dropped.
+read, and writes that wait behind a slow shard. When memory is short, the first two move to disk,
+and then the backlog itself. If that does not suffice, actors/ipc/pressure decides what is dropped.
 """
 
 from __future__ import annotations
@@ -59,6 +59,7 @@ class CopyMemory:
         self._stream = stream
         self._disk = disk
         self._spill: Spill | None = None
+        self._spill_goal = 0  # the offset before which the stream is moving to disk
         self._reported = 0
         self._merging_at = time.monotonic()  # when the merger last had no queue, or made progress
         self._emitted_bytes = -1
@@ -99,15 +100,33 @@ class CopyMemory:
             self._reported = held
         for sync in self._replicas.syncs:
             sync.relieve()
-        if spill is not None and PRESSURE.level >= Level.GIVE_BACK:
-            spill.backlog.free_spares(SPARE_BYTES)
-            spill.write_until(until)
+        if spill is not None:
+            self._spill_stream(spill, until)
         if held and (drop := PRESSURE.claim_drop(Holder.COPIES)):
             max((pair[drop.is_stalled] for pair in holdings), key=lambda one: one.size).drop()
             self._replicas.trim()
             if self._history.backlog is not None:
                 self._history.backlog.free_spares(0)
             PRESSURE.report(Holder.COPIES, 0)  # until the next call has counted again
+
+    def _spill_stream(self, spill: Spill, until: int) -> None:
+        """Move the stream to disk, and finish that even if the shortage ends meanwhile.
+
+        Stopping at once would leave the server on the brink, with no room for a large write.
+        """
+        if level := PRESSURE.poll():
+            spill.backlog.free_spares(SPARE_BYTES)
+            goal = self._unneeded_end(until) if level >= Level.HOLD_BACK else until
+            self._spill_goal = max(self._spill_goal, goal)
+        spill.write_until(self._spill_goal)
+
+    def _unneeded_end(self, until: int) -> int:
+        """Extend `_disposable_end` by the part of the backlog that only a reconnection needs."""
+        now, seconds, cursors = time.monotonic(), PRESSURE.stall_seconds, self._cursors().items()
+        needed = [at for one, at in cursors if at >= until and not one.is_stalled(now, seconds)]
+        if (confirmed := self._replicas.confirmed_offset()) is not None:
+            needed.append(confirmed)
+        return min([self._history.offset - TAIL_BYTES, *needed])
 
     def _current_spill(self) -> Spill | None:
         backlog = self._history.backlog
@@ -117,11 +136,11 @@ class CopyMemory:
         if self._spill is not None:
             self._spill.trim()
         elif backlog is not None:
-            self._spill = Spill(backlog, self._disk, self.relieve)
+            self._spill, self._spill_goal = Spill(backlog, self._disk, self.relieve), 0
         return self._spill
 
     def _disposable_end(self) -> int:
-        """Return the offset from which the stream must stay in memory.
+        """Return the offset from which no copy is to blame for the stream's memory.
 
         That covers repl-backlog-size, and the writes for which clients await a synchronous replica.
         """
