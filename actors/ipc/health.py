@@ -43,7 +43,7 @@ CULPRIT_BITS: Final = 16
 CULPRIT_MASK: Final = (1 << CULPRIT_BITS) - 1
 
 _GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _WORKER = range(6)
-_REPLICATED, _CONTESTED, _OLD_MEMBERS, _FIELDS = range(6, 10)
+_REPLICATED, _CONTESTED, _OLD_MEMBERS, _HEARD_REPLICAS, _FIELDS = range(6, 11)
 
 
 class Health:
@@ -147,8 +147,9 @@ class Health:
         # take part in failover elections.
         return bool(self._fields[_OLD_MEMBERS])
 
-    def set_good_replicas(self, count: int) -> None:
-        self._fields[_GOOD_REPLICAS] = count
+    def set_good_replicas(self, count: int, heard: int = 0) -> None:
+        """`heard` also counts the replicas that answer, but are behind."""
+        self._fields[_HEARD_REPLICAS], self._fields[_GOOD_REPLICAS] = max(heard, count), count
 
     def good_replicas(self, lag_ms_max: int) -> int:
         """Return the number of replicas that count for min-replicas-to-write.
@@ -156,8 +157,15 @@ class Health:
         Return 0 if a failover may be in progress, or if the replicator's last heartbeat is older
         than `lag_ms_max`.
         """
+        return self._replicas(_GOOD_REPLICAS, lag_ms_max)
+
+    def heard_replicas(self, lag_ms_max: int) -> int:
+        """Like `good_replicas`, but with those that still follow this server and are behind."""
+        return self._replicas(_HEARD_REPLICAS, lag_ms_max)
+
+    def _replicas(self, field: int, lag_ms_max: int) -> int:
         is_current = self.vitals.silent_ms(REPLICATOR) <= lag_ms_max
-        return self._fields[_GOOD_REPLICAS] if is_current and not self._fields[_CONTESTED] else 0
+        return self._fields[field] if is_current and not self._fields[_CONTESTED] else 0
 
     # Evaluation
 

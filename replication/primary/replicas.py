@@ -82,6 +82,7 @@ class Replicas:
         self._syncs: dict[FullSync, asyncio.Task[None]] = {}
         history.on_append = self._feed
         history.bytes_needed = self._bytes_needed
+        history.make_room = self.trim
 
     @property
     def counted(self) -> list[Replica]:
@@ -104,6 +105,13 @@ class Replicas:
     def good_count(self) -> int:
         """Return the number of replicas that count for min-replicas-to-write."""
         return 0 if self._stream.has_gap else sum(map(self._is_good, self.online))
+
+    @property
+    def heard_count(self) -> int:
+        """Return the number of replicas that keep acknowledging, however far behind they are."""
+        lag_max = self._settings["min-replicas-max-lag"]
+        heard = (one.acked_offset >= 0 and one.lag_seconds <= lag_max for one in self.online)
+        return 0 if self._stream.has_gap else sum(heard)
 
     def _is_good(self, replica: Replica) -> bool:
         lag_max: int = self._settings["min-replicas-max-lag"]
@@ -371,11 +379,14 @@ class Replicas:
     def _bytes_needed(self, length: int) -> int:
         return length if self.all else min(length, int(self._settings["repl-backlog-size"]))
 
-    def trim(self) -> None:
-        """Trim the backlog to repl-backlog-size, but keep the bytes that a replica still needs."""
+    def trim(self, upcoming: int = 0) -> None:
+        """Trim the backlog to repl-backlog-size, but keep the bytes that a replica still needs.
+
+        `upcoming` bytes count as if they had been appended.
+        """
         backlog, self._untrimmed_bytes = self.history.backlog, 0
         if backlog is not None:
-            needed = backlog.end - self._settings["repl-backlog-size"]
+            needed = backlog.end + upcoming - self._settings["repl-backlog-size"]
             for replica in self.all:
                 if replica.cursor is not None and replica.cursor < needed:
                     needed = replica.cursor

@@ -44,9 +44,10 @@ from replication.replica.link import PrimaryLink
 from replication.spill import SpillDisk
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
-from router.worker.worker import Worker
+from router.worker.worker import HEAP_BLOCK_BYTES_MAX, Worker
 from sessions.core.session import Session
 from sessions.host.clients import EXCLUSIVE
+from shards.memory.heap import map_large_buffers
 
 TICK_SECONDS: Final = 0.1
 FLUSH_POLL_SECONDS: Final = 0.005
@@ -119,6 +120,7 @@ class Replicator(Worker):
         self.loop.call_later(TICK_SECONDS, self._tick)
 
     async def _start(self) -> None:
+        map_large_buffers(HEAP_BLOCK_BYTES_MAX)
         self.stream.poller = self.confirmer.poller = self.reactor
         with contextlib.suppress(OSError):  # without this socket, workers ask the router
             await self._serve_status()
@@ -467,7 +469,7 @@ class Replicator(Worker):
 
     def _report(self) -> None:
         link, replicas = self._link_status, self.replicas
-        self.boot.health.set_good_replicas(replicas.good_count)
+        self.boot.health.set_good_replicas(replicas.good_count, replicas.heard_count)
         facts = (
             (link.state, link.failover, link.primary_port),
             (len(replicas.all), replicas.good_count, replicas.relays, self._is_unused),
@@ -481,7 +483,7 @@ class Replicator(Worker):
     def _status(self, *, drained: bool = False) -> Status:
         history, replicas, link = self.history, self.replicas, self._link_status
         self._version += 1
-        self.boot.health.set_good_replicas(replicas.good_count)
+        self.boot.health.set_good_replicas(replicas.good_count, replicas.heard_count)
         replicas.trim()
         status = Status(
             version=self._version,

@@ -110,6 +110,15 @@ class Guard:
         return bool(self._applied["writes"].startswith(FENCING_ERRORS)) or self._lacks_replicas()
 
     @property
+    def is_cut_off(self) -> bool:
+        """Whether the server is fenced for more than the lag of replicas that still follow it."""
+        return self.is_fenced and (
+            self._applied["writes"].removeprefix(NO_REPLICAS).startswith(FENCING_ERRORS)
+            or (self._holding is not None and self._holding.refuses_writes)
+            or self._lacks(self._health.heard_replicas)
+        )
+
+    @property
     def is_loading(self) -> bool:
         return bool(self._applied["loading"])
 
@@ -171,8 +180,11 @@ class Guard:
         dispatcher.host.schedule_flush()
 
     def _lacks_replicas(self) -> bool:
+        return self._lacks(self._health.good_replicas)
+
+    def _lacks(self, count_replicas: Callable[[int], int]) -> bool:
         settings = self._settings
         wanted, lag_max = settings["min-replicas-to-write"], settings["min-replicas-max-lag"]
         if not wanted or not lag_max or settings["replicaof"]:
             return False
-        return bool(self._health.good_replicas(lag_max * 1000) < wanted)
+        return bool(count_replicas(lag_max * 1000) < wanted)

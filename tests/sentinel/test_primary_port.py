@@ -165,6 +165,25 @@ def test_the_fence_closes_connections_and_new_ones_wait(pair):
     assert pair.primary.ask("GET n") == "1"
 
 
+def test_subscribers_stay_while_a_replica_lags_but_not_once_it_has_left(pair):
+    pair.primary.ask("CONFIG SET min-replicas-to-write 1 min-replicas-max-lag 3")
+    pair.shows(pair.primary, "min_slaves_good_slaves:1")
+    with send(pair.primary, b"SUBSCRIBE news") as subscriber:
+        assert subscriber.read(33).endswith(b"news\r\n:1\r\n")
+        assert pair.replica.ask("CLIENT PAUSE 600000 WRITE") == "OK"  # like a long transaction
+        try:
+            with send(pair.primary, b"INCR n") as writer:
+                assert writer.read() == b":1\r\n"
+            assert pair.primary.ask("INCR n").startswith("NOREPLICAS")
+            assert pair.primary.ask("PUBLISH news hi") == "1"
+            assert subscriber.read(35).endswith(b"$2\r\nhi\r\n")
+            assert pair.replica.ask("REPLICAOF NO ONE") == "OK"
+            assert subscriber.read() == b""
+        finally:
+            pair.replica.ask("CLIENT UNPAUSE")
+            pair.primary.ask("CONFIG SET min-replicas-max-lag 10")
+
+
 def test_an_isolated_server_sends_its_clients_to_the_others(pair):
     sentinel = free_ports(3)  # nothing listens there
     front, address = sentinel + 1, sentinel + 2

@@ -85,7 +85,7 @@ class PrimaryPort:
         connections.reactor.watch(self._pump.fileno(), select.EPOLLIN, self._pump.tick)
         self._route: Route = "wait"
         self._primary: Address | None = None
-        self._is_writable = False
+        self._is_writable = self._is_followed = False
         self._link_up_at = math.inf
         self._relay_id = ""  # this server's relay ID
         self._members = RelayingMembers()
@@ -132,16 +132,21 @@ class PrimaryPort:
         """Apply any change of this server's replication role to the clients on `primary-port`.
 
         Connections that no longer lead to a writable primary are closed, and those waiting for a
-        primary try again. After a role change, call this before the new role causes any command to
-        be refused. O(1) if nothing has changed.
+        primary try again. Subscribers, who would miss messages, stay while the replicas merely lag.
+        After a role change, call this before the new role causes any command to be refused. O(1) if
+        nothing has changed.
         """
         if (role := self._role()) is None:
             return
-        was_writable, now = self._is_writable, time.monotonic()
+        was_writable, was_followed, now = self._is_writable, self._is_followed, time.monotonic()
         self._is_writable = role.primary is None and not self._guard.is_fenced
-        if was_writable and not self._is_writable:
+        self._is_followed = self._is_writable or (
+            role.primary is None and not self._guard.is_cut_off
+        )
+        if (was_writable and not self._is_writable) or (was_followed and not self._is_followed):
             for session in list(sessions_of(self._connections.dispatcher)):
-                if session.handshake is not None and session.handshake.on_primary_port:
+                is_ours = session.handshake is not None and session.handshake.on_primary_port
+                if is_ours and not (self._is_followed and _is_subscriber(session)):
                     self._close_session(session)
         if lost := self._members.take_lost(role.status.relays, now):
             self._abort_clients_of(lost)
@@ -411,6 +416,10 @@ class PrimaryPort:
             self._sleepers.discard(woken.set)
             if watched is not None:
                 (loop.remove_writer if writable else loop.remove_reader)(watched.fileno())
+
+
+def _is_subscriber(session: Session) -> bool:
+    return session.subscribed is not None and any(session.subscribed.by_kind)
 
 
 def _has_event(connection: socket.socket, event: int) -> bool:
