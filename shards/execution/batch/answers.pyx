@@ -62,6 +62,7 @@ cdef enum:
     PART_BYTES_MAX = 1 << 30
     OUT_KEEP_BYTES = 1 << 20
     EXECUTED_BYTES_MAX = 1 << 20            # of a large block: then their pages are freed
+    EVICT_AHEAD_BYTES_MIN = 4 << 20         # of a block's writes
     PIECES_MIN = 8                          # with fewer, only a long read's reply is split
     NOTABLE_NS = 100_000                    # a command of an EXEC gets its own time from here on
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
@@ -527,6 +528,19 @@ cdef bytes reserve_disk_space(Runner runner, const RunHeader *run):
     return b"EXECABORT Transaction discarded because of: " + error if error else None
 
 
+cdef int evict_for_exec(Runner runner, const RunHeader *run) except -1:
+    """Nothing is evicted inside an EXEC. Redis evicts for a block too, while it is being queued."""
+    cdef const CommandHeader *headers = headers_of(run)
+    cdef size_t size = 0
+    cdef uint32_t i, denies_oom = F.DENYOOM
+    for i in range(run.commands):
+        if runner.table.specs[headers[i].id].flags & denies_oom:
+            size += headers[i].length
+    if size >= EVICT_AHEAD_BYTES_MIN:
+        runner.memory_limit.evict_ahead(size)
+    return 0
+
+
 cdef bint aborts_exec(Answers answers, const RunHeader *run, const char *raw) except -1:
     """End an EXEC's watches. True: it was refused or a watched key changed, and is answered."""
     cdef size_t start = answers.out.used
@@ -825,6 +839,8 @@ cdef class Answers(Answerer):
         cdef uint64_t next_ms_ticks = self.runner.next_ms_ticks
         self.runner.next_ms_ticks = <uint64_t>-1
         if unlikely(self.runner.guards & GUARD_MEMORY):
+            if is_large_exec(run):
+                evict_for_exec(self.runner, run)
             self.runner.memory_limit.make_room()    # the session has already refused OOM commands
         self.open_part(run)
         if unlikely(run.cluster or run.watches or is_large_exec(run)) and aborts_exec(

@@ -432,6 +432,22 @@ cdef class MemoryLimit:
         self.is_full |= self.nothing and not may_defer(self)
         return not self.is_full
 
+    def evict_ahead(self, uint64_t size):
+        """Evict now what `size` more bytes would push out, so that they can reuse its memory.
+
+        Call it before `make_room`. It refuses nothing, and spares half of the evictable keys.
+        """
+        cdef uint64_t maximum = self.maximum, ceiling = self.ceiling
+        cdef int64_t budget_ns = self.budget_ns
+        size = min(size, evictable_bytes(self) // 2, maximum // 2)
+        if size == 0 or excess(self) > <int64_t>size:    # a lowered limit is reached gradually
+            return
+        self.maximum, self.budget_ns = maximum - size, -1
+        try:
+            evict_excess(self)
+        finally:
+            self.maximum, self.ceiling, self.budget_ns = maximum, ceiling, budget_ns
+
     cdef void begin_transit(self) noexcept:
         if self.transit_depth == 0:
             self.transit_base = keyspace_bytes(self)
