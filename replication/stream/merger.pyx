@@ -44,7 +44,8 @@ from shards.lane.records cimport (
     read_select,
 )
 from shards.memory.moves cimport (
-    MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, moved_to_bytes, release_range,
+    MOVE_BYTES_MIN, MOVE_STEP_BYTES, buffer_append_moved, buffer_discard, moved_to_bytes,
+    release_range,
 )
 
 cdef enum:
@@ -114,6 +115,7 @@ cdef class Part:
     cdef Queue queue
     cdef bytes commands
     cdef size_t at
+    cdef size_t released        # the pages before this offset have been returned
     cdef uint32_t database
 
 
@@ -562,6 +564,10 @@ cdef class Merger:
             if not read_select(command, n, &part.database):
                 self._emit_command(part, command, n)
             part.at += n
+            if unlikely(part.at - part.released >= MOVE_STEP_BYTES):
+                command = PyBytes_AS_STRING(part.commands)
+                release_range(command, command + part.released, command + part.at)
+                part.released = part.at
         return 0
 
     cdef void _emit_command(self, Part part, const char *command, size_t n) noexcept:

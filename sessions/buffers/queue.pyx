@@ -4,6 +4,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, uint16_t, uint32_t
 
+from actors.ipc.pieces cimport release_pages
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
@@ -13,6 +14,7 @@ from protocol.slots cimport key_slot
 cdef enum:
     FIRST_BYTES = 512
     KEEP_BYTES = 4096           # larger buffers are given back after EXEC
+    TAKEN_BYTES_MAX = 1 << 20   # then their pages are freed
     HEAP_BYTES_MAX = 8 << 20    # growing further in the heap would leave each smaller copy behind
     MAPPED_BYTES = 64 << 20     # malloc always maps this much, and then grows it without copying
 
@@ -166,6 +168,20 @@ cdef class CommandQueue:
             header = self.header(i)
             found.append((header.id, split_command(raw)))
             raw += header.length
+        return found
+
+    def take_commands(self):
+        """Like `commands`, but it frees their pages as it goes. Clear the queue next. O(bytes)"""
+        cdef const char *raw = self.raw.data
+        cdef const char *kept = raw
+        cdef list found = []
+        cdef uint32_t i
+        for i in range(self.count):
+            found.append((self.header(i).id, split_command(raw)))
+            raw += self.header(i).length
+            if unlikely(raw - kept > TAKEN_BYTES_MAX):
+                release_pages(kept, raw)
+                kept = raw
         return found
 
     def check(self):

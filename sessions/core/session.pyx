@@ -361,7 +361,7 @@ cdef class Session(ClientPushes):
 
     def take_queue(self):
         """End MULTI and WATCH. Returns the queued (id, arguments) pairs and the watched keys."""
-        commands = self.waiting.commands()
+        commands = self.waiting.take_commands()
         watched = {} if not self.watched else dict(self.watched)
         self.end_multi()
         if self.watched:

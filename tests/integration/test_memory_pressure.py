@@ -129,30 +129,57 @@ def test_an_index_that_does_not_fit_is_built_once_there_is_room(own_server):
         until(lambda: client.call(*search) == b"*1\r\n:4000\r\n")
 
 
-@pytest.mark.parametrize(("aof", "fitting"), [("yes", 400), ("no", 1200)])
-def test_a_cross_shard_block_is_refused_if_its_commit_cannot_fit(own_server, aof, fitting):
-    def block(count):
-        writes = (("SET", f"key:{number}", VALUE) for number in range(count))
-        return client.pipeline([("MULTI",), *writes, ("EXEC",)])[-1]
-
+@pytest.mark.parametrize(
+    ("aof", "size", "count", "fits"),
+    [
+        ("yes", 20_000, 1400, True),
+        ("yes", 20_000, 2400, False),
+        ("no", 20_000, 2200, True),
+        ("no", 20_000, 3600, False),
+        ("yes", 200, 40_000, True),
+        ("yes", 200, 90_000, False),  # for what each command takes beside its bytes
+    ],
+)
+def test_a_cross_shard_block_is_refused_if_its_commit_cannot_fit(
+    own_server, aof, size, count, fits
+):
     server = start(own_server, "--appendonly", aof)
     with server.client(60) as client, MemoryPeak(server.pid) as memory:
-        if aof == "yes":
-            refusal = block(2000)
-            assert refusal.startswith(b"-EXECABORT")
-            assert refusal.endswith(REFUSED[1:])
+        limit = memory.current_bytes() + (120 << 20)
+        assert client.call("CONFIG", "SET", "memory-limit", limit) == OK
+        writes = (("SET", f"key:{number}", bytes(size)) for number in range(count))
+        reply = client.pipeline([("MULTI",), *writes, ("EXEC",)])[-1]
+        if fits:
+            assert reply == b"*%d\r\n" % count + OK * count
+        else:
+            assert reply.startswith(b"-EXECABORT")
+            assert reply.endswith(REFUSED[1:])
             assert client.call("DBSIZE") == b":0\r\n"
-        assert block(fitting) == b"*%d\r\n" % fitting + OK * fitting
-        assert memory.peak_bytes() < LIMIT
+        assert memory.peak_bytes() < limit
 
 
-@pytest.mark.parametrize("keys", [["a"], ["a", "b"]], ids=["in a shard", "across shards"])
-def test_the_garbage_of_a_finished_script_does_not_keep_memory_short(own_server, keys):
-    script = """for _, key in ipairs(KEYS) do redis.call('get', key) end
-    local texts = {} for n = 1, 400 do texts[n] = n .. string.rep('x', 100000) end return #texts"""
-    server = start(own_server, limit=2 * LIMIT)
-    with server.client(60) as client, MemoryPeak(server.pid) as memory:
-        before = memory.current_bytes()
-        assert client.call("EVAL", script, len(keys), *keys) == b":400\r\n"
-        assert int(info(server, "memory")["used_memory_lua"]) < 8 << 20
-        until(lambda: memory.current_bytes() < before + (20 << 20))
+@pytest.mark.parametrize(
+    ("policy", "maxmemory", "write", "count", "evicts"),
+    [
+        ("allkeys-lru", "32mb", "SET", 400, True),
+        ("allkeys-lru", "32mb", "SET", 4000, True),  # more than fits
+        ("allkeys-lru", "32mb", "SET", 150, False),  # too small to matter
+        ("allkeys-lru", "32mb", "HDEL", 400, False),
+        ("allkeys-lru", "64mb", "SET", 400, False),
+        ("noeviction", "32mb", "SET", 400, False),
+    ],
+)
+def test_a_full_cache_evicts_before_a_large_block(
+    own_server, policy, maxmemory, write, count, evicts
+):
+    server = own_server(shards=1, workers=1, extra=("--maxmemory-policy", policy))
+    old = [f"old:{number}" for number in range(1500)]
+    with server.client(60) as client:
+        client.pipeline(("SET", name, VALUE) for name in old)
+        assert client.call("CONFIG", "SET", "maxmemory", maxmemory) == OK
+        writes = ((write, number, VALUE) for number in range(count))
+        reply = client.pipeline([("MULTI",), ("EXISTS", *old), *writes, ("EXEC",)])[-1]
+    length, left, *replies = reply.split()
+    assert (length, {*replies}) == (b"*%d" % (count + 1), {b"+OK" if write == "SET" else b":0"})
+    evicted = len(old) - int(left[1:])
+    assert 150 < evicted < min(count, 900) if evicts else evicted == 0

@@ -295,16 +295,18 @@ def test_a_kill_at_every_hop_leaves_all_or_nothing(seed, victim, monkeypatch):
     assert hops > 5
 
 
-def test_a_shard_that_dies_in_the_commit_can_redo_the_accepted_run(monkeypatch):
+@pytest.mark.parametrize("size", [1, 2000])  # the redo refers to large commands, without a copy
+def test_a_shard_that_dies_in_the_commit_can_redo_the_accepted_run(size, monkeypatch):
+    append = f"for i = 1, 30 do redis.call('APPEND', 'k' .. i % 20, ('x'):rep({size} + i)) end "
     monkeypatch.setattr("router.worker.calls.guesses.WARM_UP_TRIPS", 0)
     for index in range(3):
         world = unbatched(1, replace(CALM, workers=1, logged=True))
         host, shard = world.workers[0].host, world.shards[index]
         host.coordinator.debts = debts = Mock()
-        Mortal(world, 7).send(("EVAL", DRAIN + COPY_ALL, 3, A, B, C))
+        Mortal(world, 7).send(("EVAL", append + DRAIN + COPY_ALL, 3, A, B, C))
         while not host.transactions.commits:
             assert world.clock.step()
-        size = shard.keyspace.size(0)
+        keys = shard.keyspace.size(0)
         expected = shard.run(["SHARDIS.DIGEST"])
         with patch.object(world.random, "choice", return_value=shard):
             world.kill_shard()
@@ -312,5 +314,5 @@ def test_a_shard_that_dies_in_the_commit_can_redo_the_accepted_run(monkeypatch):
         _, number, time_ms, database, commands = debts.owe.call_args.args
         successor = world.shards[index]
         run_part(successor.executor.runner, commands, number, database, time_ms)
-        assert size > 0
+        assert keys > 0
         assert successor.run(["SHARDIS.DIGEST"]) == expected

@@ -15,9 +15,12 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.calls cimport (
     CALLS_CONFLICT, CALLS_TOO_LARGE, CALLS_WITH_LOCKS, CallHeader, ResultHeader,
 )
-from protocol.envelope cimport RUN_LOCKS, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, CommandHeader
+from protocol.envelope cimport (
+    RUN_LOCKS, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_UNDO, CommandHeader,
+)
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
+from router.worker.transactions.transaction cimport Participant
 from sessions.buffers.queue cimport CommandQueue, add_command
 
 # Of replies and growth, per shard and round trip, for calls that may stem from a wrong guess.
@@ -25,6 +28,7 @@ GUESSED_BYTES_MAX = knob("guessed-call-bytes", 64 << 20, lowest=512)
 
 cdef enum:
     FIRST_BYTES = 256
+    SHARED_BYTES_MIN = 512      # a smaller command is cheaper to copy than to refer to
 
 cdef bytes CALLS = b"SHARDIS.CALLS"
 cdef bytes CONFLICT = b":%d\r\n" % CALLS_CONFLICT, TOO_LARGE = b":%d\r\n" % CALLS_TOO_LARGE
@@ -59,6 +63,7 @@ cdef class Call:
 @cython.no_gc
 cdef class Outbox:
     cdef Buffer calls
+    cdef list large             # (offset in `calls`, command) for each large one; or None
     cdef list late_keys
     cdef bint joins             # the shard is not a participant yet
     cdef bytes reply
@@ -100,6 +105,18 @@ cdef CommandQueue request_of(Transport self, Outbox outbox, list options):
     buffer_append(&queue.headers, &header, sizeof(header))
     queue.count = 1
     return queue
+
+
+cdef int share_redo(Participant participant, Outbox outbox) except -1:
+    """Replace the copies of large commands in the last request's redo with the calls' own bytes."""
+    cdef bytes request = participant.redo.pop(), raw
+    cdef bytes head = b"%b\r\n$%d\r\n" % (CALLS, outbox.calls.used)
+    cdef Py_ssize_t at = 0, offset, start = request.index(head) + len(head)
+    for offset, raw in outbox.large:
+        participant.redo += request[at:start + offset], raw
+        at = start + offset + len(raw)
+    participant.redo.append(request[at:])
+    return 0
 
 
 cdef bint run_with_locks(Transport self) except -1:
@@ -185,6 +202,9 @@ cdef class Transport:
         cdef CallHeader header = CallHeader(
             len(raw), sequence, call.database, call.resp, call.audience, mode)
         buffer_append(&outbox.calls, &header, sizeof(header))
+        if len(raw) >= SHARED_BYTES_MIN:
+            outbox.large = outbox.large or []
+            outbox.large.append((outbox.calls.used, raw))
         buffer_append(&outbox.calls, <const char *>raw, len(raw))
         self.queued_bytes += sizeof(header) + len(raw)
         self.parts.append(call)
@@ -209,6 +229,8 @@ cdef class Transport:
                 self.native.participant(shard).redo = None
             position = b"%d" % self.transaction.position if outbox.late_keys else no_position
             self.native.send(shard, flags, request_of(self, outbox, [limit, position]))
+            if outbox.large is not None and flags & RUN_UNDO and self.native.participant(shard).redo:
+                share_redo(self.native.participant(shard), outbox)
 
     cdef int round_trip(self) except -1:
         cdef Outbox outbox

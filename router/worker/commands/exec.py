@@ -38,8 +38,10 @@ RunScript = Callable[[Shards, CallLog, Command, list[bytes]], bytes]
 LARGE_BLOCK_BYTES = knob("large-block-bytes", 1 << 20, lowest=16)
 """A larger block keeps only the encoded form of the commands that it has queued."""
 COMMIT_COPIES = 1
-LOGGED_COMMIT_COPIES = 3
+LOGGED_COMMIT_COPIES = 2.25
 """How many more times a block is in memory as it commits, without and with an AOF or a replica."""
+COMMAND_BYTES = 450
+"""What each command adds to that, for its call, lock and undo record."""
 
 
 async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript) -> bytes:
@@ -60,7 +62,8 @@ async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript)
         block = Block(shards, queued, watched, run_script, is_large=is_large)
         coordinator = shards.dispatcher.coordinator
         is_logged = coordinator.logged or coordinator.replicated
-        needed = size * (LOGGED_COMMIT_COPIES if is_logged else COMMIT_COPIES)
+        copies = LOGGED_COMMIT_COPIES if is_logged else COMMIT_COPIES
+        needed = int(size * copies) + len(queued) * COMMAND_BYTES
         if is_large and block.needs_memory and PRESSURE.must_refuse(needed):
             raise CommandError(ABORTED + CONTAINER_FULL)
         return await block.execute()

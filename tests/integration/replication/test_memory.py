@@ -12,7 +12,19 @@ from random import Random
 
 import pytest
 
-from tests.support.replicas import OK, PATIENCE_SECONDS, await_info, call, follow, running
+from tests.support.processes import peak_bytes, reset_peak, stopped
+from tests.support.replicas import (
+    OK,
+    PATIENCE_SECONDS,
+    await_info,
+    await_sync,
+    call,
+    follow,
+    full_syncs,
+    info,
+    pid_of,
+    running,
+)
 from tests.support.servers import Server
 
 SIZE = 48 << 20
@@ -80,3 +92,43 @@ def test_a_replica_holds_a_large_transaction_only_once(shards: int) -> None:
             assert client.pipeline([("MULTI",), *sets, ("EXEC",)])[-1].count(OK) == count
             assert client.call("WAIT", 1, 0) == b":1\r\n"
         assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
+
+
+def block(count: int) -> list[tuple[str | int | bytes, ...]]:
+    return [("MULTI",), *(("SET", key, bytes(5000)) for key in range(count)), ("EXEC",)]
+
+
+def test_a_large_transaction_takes_the_place_of_a_replicas_oldest_backlog() -> None:
+    backlog = "--repl-backlog-size", str(SIZE)
+    with running() as primary, running(*backlog, shards=1) as replica:
+        follow(replica, primary)
+        with primary.client(PATIENCE_SECONDS) as client:
+            client.pipeline([("SET", "filler", bytes(SIZE // 1000))] * 1100)
+            await_sync(primary, replica)
+            with growing_less_than(SIZE * 3 // 2, replica):
+                client.pipeline(block(SIZE // 5000))
+                await_sync(primary, replica)
+        assert int(info(replica)["repl_backlog_histlen"]) >= SIZE
+
+
+def test_a_replica_catches_up_on_one_transaction_at_a_time() -> None:
+    with running() as primary, running(shards=1) as replica:
+        follow(replica, primary)
+        with growing_less_than(SIZE, replica), primary.client(PATIENCE_SECONDS) as client:
+            with stopped(pid_of(replica, "shard0")):
+                for _ in range(12):
+                    client.pipeline(block(SIZE // 6 // 5000))
+            await_sync(primary, replica)
+        assert full_syncs(primary) == 1
+
+
+def test_each_process_of_a_primary_holds_a_cross_shard_transaction_only_once() -> None:
+    with running("--appendonly", "yes") as primary, running() as replica:
+        follow(replica, primary)
+        before = {pid: reset_peak(pid) for pid in primary.pids()}
+        with primary.client(PATIENCE_SECONDS) as client:
+            client.pipeline(block(SIZE // 5000))
+        await_sync(primary, replica)
+        for name in "worker0", "worker1", "replicator":
+            pid = pid_of(primary, name)
+            assert peak_bytes(pid) - before[pid] < SIZE * 1.6, name
