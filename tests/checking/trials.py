@@ -61,14 +61,18 @@ class Trial(Group):
     def step(self, fault, process, traffic, *, has_witnesses=True, stalls=1):
         """Inject one fault. Up to `stalls` stalls precede it, until one exposes a write."""
         print(time.strftime("%T"), f"{process} of {self._primary.port}: {fault}; {traffic}")
-        clients, workload = self.clients, self.clients.workload
+        clients = self.clients
         with self._primary.client(PATIENCE_SECONDS) as client:
             events = "E$" * (traffic == "events")
             assert client.call("CONFIG", "SET", "notify-keyspace-events", events) == b"+OK\r\n"
         pids, began = self._pids(process), time.monotonic()
         clients.paths, clients.pause = TRAFFIC[traffic], 0.002
         clients.has_witnesses = has_witnesses
-        samples = self._inject(fault, pids, stalls)
+        self.check(began, self._inject(fault, pids, stalls))
+
+    def check(self, began, samples):
+        """Check all servers, and what replicas have shown, after a fault from `began` on."""
+        clients, workload = self.clients, self.clients.workload
         clients.has_witnesses, clients.pause = True, 0.1
         samples += self._sample_replicas(0.6)
         self._settle()

@@ -125,7 +125,7 @@ LONG = [
     *files("integration", "released_interfaces"),
     *files("meta", "launcher"),
     *files("integration", "busy_slots cache_databases memory_pressure"),
-    *files("checking", "slow_scripts"),
+    *files("checking", "memory_pressure slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),
     *files("property", "chunked_values"),
