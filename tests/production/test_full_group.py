@@ -185,7 +185,7 @@ def test_it_stays_within_its_limit_while_a_replica_freezes(group, packages, tmp_
                 server.ask("BGSAVE SCHEDULE")
             time.sleep(random.uniform(0, 10))
             seconds = random.choice([3, 12, 40])
-            print(time.strftime("%T"), f"freezing a replica for {seconds} s")
+            print(time.strftime("%T"), f"freezing for {seconds} s, load {os.getloadavg()[0]:.1f}")
             with contextlib.ExitStack() as freeze:
                 for pid in frozen.pids():
                     freeze.enter_context(processes.stopped(pid))
