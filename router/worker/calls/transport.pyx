@@ -229,7 +229,7 @@ cdef class Transport:
                 self.native.participant(shard).redo = None
             position = b"%d" % self.transaction.position if outbox.late_keys else no_position
             self.native.send(shard, flags, request_of(self, outbox, [limit, position]))
-            if outbox.large is not None and flags & RUN_UNDO and self.native.participant(shard).redo:
+            if outbox.large and flags & RUN_UNDO and self.native.participant(shard).redo:
                 share_redo(self.native.participant(shard), outbox)
 
     cdef int round_trip(self) except -1:
