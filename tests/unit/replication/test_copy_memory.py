@@ -12,7 +12,7 @@ import pytest
 from actors.ipc.pressure import PRESSURE, Level
 from replication.history import History
 from replication.primary.memory import TAIL_BYTES, CopyMemory
-from replication.spill import SpillDisk
+from replication.spill import _READS, SpillDisk
 
 MB = 1 << 20
 END, BACKLOG = 48, 24
@@ -33,6 +33,8 @@ def test_a_brief_shortage_spills_all_that_its_level_allows(
     tmp_path, monkeypatch, level, copies, confirmed, spilled
 ):
     monkeypatch.setattr("actors.system.disk_space.is_in_memory", lambda _: False)
+    monkeypatch.setattr("actors.system.disk_space.free_bytes", lambda _: 1 << 40)
+    monkeypatch.setattr(PRESSURE, "_is_started", False)
     history = History()
     history.begin()
     for _ in range(END):
@@ -62,5 +64,6 @@ def test_a_brief_shortage_spills_all_that_its_level_allows(
         for at in range(spilled):
             assert await memory.read_spilled(at * MB) == MEGABYTE
         memory._spill.close()
+        await _READS.drain()
 
     asyncio.run(run())

@@ -101,6 +101,7 @@ def test_it_agrees_with_a_plain_string(tmp_path, monkeypatch, seed):
         await rig.verify_all()
         assert not list(tmp_path.iterdir())
         await module._WRITES.drain()
+        await asyncio.sleep(0)  # the last write can be done before its callback has run
         backlog.trim(backlog.end)
         rig.spill.trim()
         assert await rig.open_files() == 0
