@@ -132,7 +132,7 @@ def test_an_index_that_does_not_fit_is_built_once_there_is_room(own_server):
 @pytest.mark.parametrize(
     ("aof", "size", "count", "fits"),
     [
-        ("yes", 20_000, 1400, True),
+        ("yes", 20_000, 1520, True),
         ("yes", 20_000, 2400, False),
         ("no", 20_000, 2200, True),
         ("no", 20_000, 3600, False),
