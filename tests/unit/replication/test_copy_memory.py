@@ -12,7 +12,7 @@ import pytest
 from actors.ipc.pressure import PRESSURE, Level
 from replication.history import History
 from replication.primary.memory import TAIL_BYTES, CopyMemory
-from replication.spill import _READS, SpillDisk
+from replication.spill import _READS, _WRITES, SpillDisk
 
 MB = 1 << 20
 END, BACKLOG = 48, 24
@@ -58,8 +58,9 @@ def test_a_brief_shortage_spills_all_that_its_level_allows(
             memory.relieve()
         finally:
             PRESSURE.state[0] = before
-        while memory._spill._writing is not None:  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
+        while memory._spill._writing is not None:
+            await _WRITES.drain()
+            await asyncio.sleep(0)
         assert memory.spilled_bytes == spilled * MB
         for at in range(spilled):
             assert await memory.read_spilled(at * MB) == MEGABYTE
