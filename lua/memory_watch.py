@@ -10,12 +10,14 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from actors.ipc.page import SharedPage
-from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder, Level
 from actors.system.process_stats import resident_bytes
 from protocol.settings.replica_mode import enforced_maxmemory
 
 MARGIN_BYTES: Final = 16 << 20
 """What a script can allocate between two checks."""
+AMPLE_BYTES: Final = 1 << 30
+"""With this much free, Lua's own limit comes first, and scripts are spared the undo log."""
 OVERRUN_BYTES_MIN: Final = 64 << 20
 OVERRUN_SHARE: Final = 0.5
 """A script under script-time-limit may pass maxmemory by the larger of these two."""
@@ -24,6 +26,11 @@ NO_MEMORY: Final = b"The server was about to run out. Do the work in smaller ste
 PAST_MAXMEMORY: Final = (
     b"It was far past maxmemory. To let it finish, raise that, or send SCRIPT NO-LIMIT ON first."
 )
+
+
+def could_fill_memory() -> bool:
+    """Whether every script needs an undo log. It is too late to start one after the first write."""
+    return PRESSURE.is_enforced and PRESSURE.room_until(Level.DROP) < AMPLE_BYTES
 
 
 class MemoryWatch:

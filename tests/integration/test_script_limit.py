@@ -282,7 +282,8 @@ def test_script_kill_rollback_stops_a_script_that_has_written(server, client, pl
 
 @pytest.mark.parametrize("shards", [1, 3])
 def test_without_a_limit_only_several_shards_keep_an_undo_log(own_server, shards):
-    server = own_server(shards=shards, extra=("--busy-reply-threshold", "10"))
+    options = "--busy-reply-threshold", "10", "--memory-protection", "no"  # on a small machine too
+    server = own_server(shards=shards, extra=options)
     with server.client() as runaway, server.client() as client:
         runaway.send(encode("EVAL", WRITE + FOREVER, 1, A))
         assert (b"ROLLBACK" in await_unkillable(client)) == (shards > 1)

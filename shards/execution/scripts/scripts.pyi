@@ -17,6 +17,7 @@ class ShardScripts:
 
     busy_ms: int  # busy-reply-threshold
     memory: MemoryWatch | None
+    guards_memory: bool  # every script keeps an undo log, because it could fill the memory
     limit_ms: int  # script-time-limit
     runaways: Runaways | None
     undo_bytes_max: int  # a script with a larger undo log cannot be stopped

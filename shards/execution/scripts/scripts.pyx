@@ -7,7 +7,8 @@ blocked on a key that it creates are served after it ends.
 With several shards, a script may need a remote key, or one that a transaction has locked. It is
 then rolled back (shards/execution/undo), and its worker runs it (router/worker/scripts/scripts).
 
-The undo log also runs while script-time-limit is set, so that a script can be stopped.
+The undo log also runs while script-time-limit is set, or while a script could use up the free
+memory (lua/memory_watch), so that it can be stopped.
 
 In a batch (shards/execution/speculation), the running attempt decides which calls may run.
 """
@@ -73,9 +74,10 @@ from shards.lane.handler cimport (
 
 cdef enum:
     ARGS_KEEP = 4096
+    UNDO_DOMINANCE = 4      # an undo log of this many times a script's own growth is the problem
     SPECULATED_MAX = 16     # batches whose changes to the Lua state can still be undone
 
-# Of an undo log that is only kept for script-time-limit. It includes deleted values.
+# Of an undo log that is only kept to stop a script. It includes deleted values.
 UNDO_BYTES_MAX = 2 << 30
 
 cdef dict HOW = {
@@ -148,6 +150,8 @@ cdef class ShardScripts(Caller):
     cdef str why_not_undoable
     cdef public uint64_t undo_bytes_max
     cdef uint64_t kept_before           # in other undo logs
+    cdef public bint guards_memory      # see lua.memory_watch.could_fill_memory
+    cdef int64_t data_before            # `data_bytes` when the script began
     cdef bytes reversible               # by command id
     # For a rerun of their EXEC: {address of the command: (error, ticks)} of stopped scripts.
     cdef readonly dict stopped
@@ -440,6 +444,13 @@ cdef class ShardScripts(Caller):
             self.held = None
         return self.is_killed(m)
 
+    cdef bytes check_memory(self):
+        cdef bytes reason = Caller.check_memory(self)
+        if reason is None or self.may_move or self.limit_ms or not is_undo_log_the_cause(self):
+            return reason
+        end_undo(self, "its undo log did not fit in memory")
+        return None
+
     cdef str obstacle(self):
         return None if self.is_undoable else self.why_not_undoable
 
@@ -623,14 +634,28 @@ cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
     scripts.begin_checks()
     scripts.is_undoable = scripts.may_move
     scripts.why_not_undoable = "it has no undo log"
-    if likely(limit_ms == 0) or store.replaying:
+    if likely(limit_ms == 0 and not scripts.guards_memory) or store.replaying:
         return
     scripts.is_undoable |= not is_tentative(store)
     scripts.kept_before = store.kept.bytes
-    if not outer.flags & RUN_UNLIMITED:
+    scripts.data_before = data_bytes(store)
+    if limit_ms and not outer.flags & RUN_UNLIMITED:
         if scripts.runaways is not None and scripts.runaways.stops:
             limit_ms = scripts.runaways.limit_ms(script_of(outer), limit_ms)
         scripts.deadline_ns = clock_ns(CLOCK_MONOTONIC) + limit_ms * 1_000_000
+
+
+cdef inline int64_t data_bytes(const Store *store) noexcept:
+    return <int64_t>store.used_memory - <int64_t>store.kept.bytes
+
+
+cdef bint is_undo_log_the_cause(ShardScripts scripts) noexcept:
+    """Whether a script would need little memory without its undo log, as one that replaces keys."""
+    cdef Store *store = scripts.runner.shard.store
+    if not scripts.undo.begun:
+        return False
+    cdef int64_t growth = data_bytes(store) - scripts.data_before + <int64_t>scripts.machine.used
+    return growth * <int64_t>UNDO_DOMINANCE < <int64_t>(store.kept.bytes - scripts.kept_before)
 
 
 cdef inline bint ends_after_call(ShardScripts scripts, Machine *m) noexcept:
