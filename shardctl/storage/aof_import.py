@@ -139,7 +139,7 @@ def convert(
     if edit is not None:
         edit(keyspace)
     with target.open("wb") as output:
-        definitions = current_definitions(context)
+        definitions = current_definitions(context, with_hints=True)
         aux = [(b"ctime", b"%d" % time.time()), *search_fields(definitions)]
         Snapshot(keyspace, output.write, aux=aux, libraries=libraries_in(definitions)).step(0)
 

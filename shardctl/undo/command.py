@@ -376,17 +376,22 @@ def _definitions(
     that stays on the server with another definition.
     """
     from persistence.rdb.definitions import libraries_in, search_commands
+    from shardctl.undo.failed_indexes import without_failed
     from shards.modules.definitions import current_definitions
 
     definitions = current_definitions(dataset.context)
     conflict = ServerError("it exists with another definition")
     if indexes and (commands := search_commands(definitions)):
         existing = client.call("FT._LIST")
-        for words in ([*map(text_of, command)] for command in commands):
+        stored = [[*map(text_of, command)] for command in commands]
+        whole = {words[1]: words for words in stored if words[0] == "FT.CREATE"}
+        for words in without_failed(dataset.context, stored):
             is_note = words[0] == "FT._RESTOREIFNX"
             if not is_note and (words[0] != "FT.CREATE" or words[1] not in existing):
                 yield " ".join(words[:2]), words
-            elif not is_note and _index_differs(client, words):
+            elif not is_note and all(
+                _index_differs(client, one) for one in (words, whole[words[1]])
+            ):
                 reject(" ".join(words[:2]), conflict)
     codes = [*map(text_of, libraries_in(definitions) if functions else ())]
     loaded = client.optional("FUNCTION", "LIST", "WITHCODE") if codes and not overwrite else None

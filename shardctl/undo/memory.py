@@ -17,6 +17,7 @@ from shardctl.common.client import Client
 from shardctl.common.escaping import printable
 from shardctl.common.status import parse_info
 from shardctl.migrate.search import definitions
+from shardctl.undo.failed_indexes import working_part
 from shardctl.undo.plan import Transfer, batched
 from shards.keyspace.keyspace import Keyspace
 from shards.modules.search.index.documents import passes_filter, read_indexed
@@ -67,7 +68,7 @@ def index_bytes(
         if command is None:
             note = f"Warning: without FT.INFO, the growth of the index {name!r} is not counted."
             click.echo(printable(note), err=True)
-        else:
+        elif (command := working_part(client, command)) is not None:
             commands.append(command)
     if not commands:
         return 0

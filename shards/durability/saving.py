@@ -408,7 +408,7 @@ class Saving:
             return {"error": str(error)}
         finally:
             if (search := self.executor.runner.context.search) is not None:
-                search.follower.rebuild()
+                search.rebuild()
         return {"error": ""}
 
     def figures(self) -> dict[str, Any]:

@@ -68,7 +68,7 @@ class Indexing:
         catalog, started = self._catalog, time.monotonic()
         if catalog is None or not catalog.indexes:
             return
-        catalog.follower.rebuild()  # even where the AOF says SKIPINITIALSCAN
+        catalog.rebuild()  # even where the AOF says SKIPINITIALSCAN
         while waits() and not catalog.needs_eviction():
             self._runner.refresh_time()
             catalog.run_slice(LOADING_SLICE_SECONDS)
@@ -91,6 +91,7 @@ class Indexing:
         catalog.on_work = self._wake
         catalog.has_all_keys = lambda: self._has_all_keys
         catalog.on_stops = self._start_sharing
+        catalog.server_builds = self._page.index_builds
 
     def _start_sharing(self, message: AbandonIndex) -> None:
         self._sharing = self._loop.create_task(self._share(message))
@@ -145,7 +146,7 @@ class Indexing:
         self._runner.refresh_time()
         self._page.set_index_builds(self._shard, catalog.build_mask())
         if not self.is_frozen():
-            catalog.first_builds.record()
+            catalog.record()
             if catalog.needs_eviction():  # a build that outran eviction could never be stopped
                 self._runner.memory_limit.keep()
         self._runner.memory_limit.publish()
@@ -156,7 +157,7 @@ class Indexing:
         if has_more:
             pause = FROZEN_RETRY_SECONDS if catalog.is_suspended() else self._pace.pause_seconds
             self._timer = self._loop.call_later(pause, self._run, True)
-        elif catalog.first_builds.unrecorded():
+        elif catalog.first_builds.indexes:
             self._timer = self._loop.call_later(FROZEN_RETRY_SECONDS, self._run)
         elif (expiry_ms := catalog.next_work_ms) is not None:
             delay = min((expiry_ms + 1) / 1000 - time.time(), EXPIRY_WAIT_SECONDS_MAX)

@@ -1,6 +1,6 @@
 """An index's first build stops at maxmemory, says so, and never answers from what it has so far.
 
-An index that was complete is rebuilt regardless.
+An index that was complete over the same keys is rebuilt regardless.
 """
 
 from __future__ import annotations
@@ -17,14 +17,12 @@ from tests.support.migrations import run
 from tests.support.patience import until
 from tests.support.replicas import OK, call
 from tests.support.resp_client import parse
-from tests.support.search import CREATE, index_info, search
+from tests.support.search import CREATE, LARGE, STOPPED, index_info, query, search, used
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 DOCUMENTS = 2000
-LARGE = "FT.CREATE large PREFIX 1 doc: SCHEMA words TAG"
 ALTER = "FT.ALTER docs SCHEMA ADD words TAG"
-STOPPED = b"-OOM The index is incomplete"
 
 
 @pytest.fixture(params=[1, 3], ids=["one-shard", "three-shards"])
@@ -40,14 +38,6 @@ def server(request, own_server):
     assert len(search(server)) == DOCUMENTS
     call(server, "CONFIG", "SET", "maxmemory", used(server) * 4 // 3)
     return server
-
-
-def used(server) -> int:
-    return int(replicas.info(server, "memory")["used_memory"])
-
-
-def query(server, index, text="*") -> bytes:
-    return call(server, "FT.SEARCH", index, text, "TIMEOUT", 60_000)
 
 
 def shape(server) -> dict:
@@ -146,9 +136,12 @@ def test_a_restart_and_a_replica_still_load(server, own_server):
     assert len(search(server)) == DOCUMENTS
     assert query(server, "large").startswith(STOPPED)
     until(lambda: call(server, "SET", "a", 1) == OK)
-    replica = own_server(shards=1, workers=1, extra=("--maxmemory", "4mb"))
+    replica = own_server(shards=1, workers=1, extra=("--maxmemory", "1mb"))
     replicas.follow(replica, server)
-    until(lambda: not query(replica, "large").startswith(b"-LOADING"))
+    until(lambda: query(replica, "large").startswith(STOPPED))
+    assert len(search(replica)) == DOCUMENTS
+    run(server, "CONFIG SET maxmemory 0")
+    until(lambda: query(replica, "large").startswith(b"*"))
     assert len(search(replica, index="large")) == DOCUMENTS
 
 

@@ -7,17 +7,46 @@ from typing import Any
 
 from tests.support.datasets import ask
 from tests.support.migrations import PATIENCE_SECONDS, run
+from tests.support.replicas import call, info
 from tests.support.resp_client import RespClient, parse
 from tests.support.rollbacks import new_shard
 from tests.support.servers import Server
 
 CREATE = "FT.CREATE docs PREFIX 1 doc: SCHEMA n NUMERIC SORTABLE color TAG"
+LARGE = "FT.CREATE large PREFIX 1 doc: SCHEMA words TAG"
+STOPPED = b"-OOM The index is incomplete"
 
 
 def add_documents(server: Server, numbers: range) -> set[bytes]:
     with server.client(PATIENCE_SECONDS) as client:
         client.pipeline([("HSET", f"doc:{n}", "n", n, "color", "red") for n in numbers])
     return {b"doc:%d" % n for n in numbers}
+
+
+def add_tagged(server: Server, count: int, prefix: str = "doc:", database: int = 0) -> None:
+    """Add documents whose `words` take several times their size in the index LARGE."""
+    name = prefix.replace(":", "")
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("SELECT", database)
+        client.pipeline(
+            (
+                "HSET",
+                f"{prefix}{n}",
+                "n",
+                n,
+                "words",
+                ",".join(f"{name}{n}x{i}" for i in range(100)),
+            )
+            for n in range(count)
+        )
+
+
+def used(server: Server) -> int:
+    return int(info(server, "memory")["used_memory"])
+
+
+def query(server: Server, index: str, text: str = "*") -> bytes:
+    return call(server, "FT.SEARCH", index, text, "TIMEOUT", 60_000)
 
 
 def found(client: RespClient, query: str = "*", index: str = "docs") -> set[bytes]:

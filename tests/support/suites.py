@@ -34,6 +34,7 @@ OPERATIONS = [
         machine_limits memory_in_transit merged_copy moving_slots one_directory one_history
         open_slots operations own_server power_loss renamed_directory replaced_install replica
         shards_auto* full_disk_start fair_shares search_memory durable_pipelines
+        script_memory search_copies search_rebuilds
         replication_chain reported_version resident_memory resize_limits restarting router_disk
         saving slot_migrations startup stuck_processes supervisor undo upgrad*""",
     ),

@@ -306,11 +306,13 @@ def alias_target(ctx: Context, name: bytes) -> Index:
 def delete_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     """Remove an index alias. O(1)
 
-    Return the command to propagate, or None if FT._ALIASDELIFX finds no such alias.
+    Return the command to propagate, or None if FT._ALIASDELIFX finds no such alias. That
+    command also carries the notes of index/notes.py.
     """
     if ctx.search is None or args[1] not in ctx.search.aliases:
         if is_conditional(args):
-            return None
+            is_note = ctx.replaying and ctx.search is not None and ctx.search.apply_note(args[1])
+            return args if is_note else None
         raise CommandError(b"Alias does not exist")
     ctx.search.delete_alias(args[1])
     return [b"FT.ALIASDEL", args[1]]

@@ -27,17 +27,20 @@ class BuildLimit:
         share: float = self._limit.maximum * TRIVIAL_SHARE
         return size < min(share or TRIVIAL_BYTES_MAX, TRIVIAL_BYTES_MAX)
 
-    def is_exceeded(self, size: int, *, is_rebuild: bool) -> bool:
+    def is_exceeded(self, size: int, *, is_rebuild: bool, is_new: bool = True) -> bool:
         """Whether memory is too short for builds of `size` bytes to continue.
 
         Only a first build is subject to maxmemory, and only once nothing is left to evict. It grows
-        in small steps, so it needs no estimate of what eviction could free.
+        in small steps, so it needs no estimate of what eviction could free. An index that has
+        answered queries is not `is_new`, and may use the headroom.
         """
+        needed = self._limit.maximum * HEADROOM_SHARE if is_new else 0
+        return (not is_rebuild and self.lacks(needed)) or self._fills_container(size)
+
+    def lacks(self, room: float) -> bool:
+        """Whether maxmemory leaves less than `room` bytes, and nothing can be evicted."""
         limit = self._limit
-        needed = limit.maximum * HEADROOM_SHARE
-        return bool(
-            not is_rebuild and needed and limit.room() < needed and not limit.can_evict
-        ) or self._fills_container(size)
+        return bool(limit.maximum and limit.room() < room and not limit.can_evict)
 
     def _fills_container(self, size: int) -> bool:
         """A build that goes on would keep clients refused, so it ranks with the stalled holders."""

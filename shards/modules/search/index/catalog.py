@@ -11,14 +11,23 @@ from typing import TYPE_CHECKING, Final
 from actors.ipc.pressure import PRESSURE
 from persistence.rdb.definitions import RESTORE, SKIPPED
 from protocol.errors import CommandError
-from protocol.modules import INDEX_NOT_READY, INDEX_STOPPED, PENDING, field_bits, index_bits
+from protocol.modules import (
+    ANY_FIELD,
+    INDEX_NOT_READY,
+    INDEX_STOPPED,
+    PENDING,
+    field_bits,
+    index_bits,
+)
 from shards.lane.effects import TO_AOF
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.build_limit import BuildLimit
 from shards.modules.search.index.first_builds import FirstBuilds, is_first_build, record_of
 from shards.modules.search.index.follower import Follower
+from shards.modules.search.index.former_sizes import FormerSizes
 from shards.modules.search.index.idle import IdleTimes
 from shards.modules.search.index.index import Index, Stop
+from shards.modules.search.index.notes import FITS, SIZE, VERDICT, Note, Verdict
 from shards.modules.search.index.scan import UNFINISHED
 from shards.modules.search.index.synonyms import Synonyms
 from shards.modules.search.schema.parser import (
@@ -48,6 +57,8 @@ EXISTS: Final = b"Index already exists"
 ALIAS_EXISTS: Final = b"Alias already exists"
 PROGRESS_MIN: Final = 0.01
 """A stopped build's full size is extrapolated from at least this much progress."""
+INHERITED_EXCESS_SHARE: Final = 1 / 16
+"""A new primary keeps an unconfirmed index if it is above maxmemory by this share of it at most."""
 
 
 class Catalog:
@@ -69,12 +80,17 @@ class Catalog:
         self.follower = Follower(ctx, lambda: self.on_work())
         self.on_stops: Callable[[AbandonIndex], object] = lambda _: self.stops_shared()
         """Must have all shards call `abandon` with the message, and then call `stops_shared`."""
+        self.server_builds: Callable[[], int] = int
+        """Returns the union of all shards' `build_mask`s."""
         self._limit = BuildLimit(ctx)
         self.first_builds = FirstBuilds(ctx)
         self._stops = self._shared = 0  # builds stopped so far, and by the last `on_stops`
         self.idle_times = IdleTimes()
         self._sizes: dict[Index, int] = {}
+        self._former = FormerSizes(ctx, self._sizes)
         self._bytes = 0
+        self._reserved = 0  # bytes that count as used, because rebuilds are about to take them
+        self._put_off: list[AbandonIndex] = []  # until the running transaction has ended
         self._working: set[Index] = set()  # indexes whose fields may have background work
         self._mask = 0
         self._mask_version: tuple[int, bool] | None = None
@@ -96,7 +112,7 @@ class Catalog:
         index.is_partial = has_keys and definition.skips_initial_scan
         if index in self.follower.building():
             self._mask |= index_bits(definition.name)
-            self._note_request(index, 0)
+        self._note_request(index, 0)
         self._changed([index])
 
     def _new_index(self, definition: Definition) -> Index:
@@ -114,9 +130,11 @@ class Catalog:
         keeps_documents = definition.filter_inputs == index.definition.filter_inputs
         index.extend(definition)
         if scans:
+            if index.is_partial:
+                self._former.remember(index)
             index.pending |= added
             self.follower.rescan(index, is_backfill=keeps_documents and not index.is_partial)
-            self._note_request(index, len(definition.fields) - len(added))
+        self._note_request(index, len(definition.fields) - len(added))
         index.is_partial = not (scans or index.is_abandoned)
         self._changed([index])
 
@@ -178,6 +196,23 @@ class Catalog:
             for command in self.commands():
                 self._ctx.propagate(command, 0)
 
+    def swapped(self) -> None:
+        """Treat the builds over the new keys of database 0 as first ones, after SWAPDB."""
+        for index in self.indexes.values():
+            self._former.remember(index)
+            self._note_request(index, 0)
+            if index.stop is not None:
+                self.follower.rescan(index, is_backfill=False)
+        self._changed(self.indexes.values())
+
+    def rebuild(self) -> None:
+        """Schedule the builds of all indexes, after keys were loaded."""
+        self.follower.rebuild()
+        for index in self.indexes.values():
+            self._former.recall(index)
+        self.first_builds.indexes.update(self.indexes.values())
+        self._reserve()
+
     # Persistence
 
     def commands(self) -> list[list[bytes]]:
@@ -193,7 +228,7 @@ class Catalog:
         ]
 
     def hints(self) -> list[list[bytes]]:
-        """Return what a snapshot adds to `commands`: the builds that have not finished.
+        """Return what a snapshot adds to `commands`: sizes, and the builds that have not finished.
 
         Unlike the definitions, these may differ between shards.
         """
@@ -203,6 +238,9 @@ class Catalog:
                 hints.append(record_of(index))
             if index.recorded_fields is not None or index.stop is not None:
                 hints += ([RESTORE, PENDING, name, field] for field in sorted(index.pending))
+            if index.verdict != FITS:
+                hints.append(index.verdict.as_note(name).as_hint())
+            hints += self._former.hints(index, is_building=index in self.follower.building())
         return hints
 
     def note_built(self, name: bytes, count: bytes) -> None:
@@ -213,8 +251,32 @@ class Catalog:
     def note_pending(self, name: bytes, field: bytes) -> None:
         """Apply one of the `hints` to an index that has yet to be built."""
         index = self.indexes.get(name)
-        if index is not None and field in index.fields and not index.live:
+        if index is None or field not in index.fields:
+            self.apply_note(field)
+        elif not index.live:
             index.pending.add(field)
+
+    def apply_note(self, word: bytes) -> bool:
+        """Apply a `Note` from the AOF or the primary. Return False if `word` is not one."""
+        if (note := Note.parse(word)) is None or (index := self.indexes.get(note.name)) is None:
+            return False
+        if note.kind == VERDICT:
+            self.first_builds.load_verdict(index, Verdict.in_note(note))
+        elif note.kind == SIZE:
+            self._former.load(index, note)
+        self.first_builds.indexes.add(index)
+        self.on_work()
+        return True
+
+    def _restore_notes(self, notes: list[Note]) -> None:
+        """A full sync has every shard's notes, and a crashed shard gets another's after its own."""
+        for note in notes:
+            if (index := self.indexes.get(note.name)) is None:
+                continue
+            if note.kind == VERDICT and index.verdict.kept_fields is None:
+                self.first_builds.load_verdict(index, Verdict.in_note(note))
+            elif note.kind == SIZE and not index.former_size:
+                self._former.load(index, note)
 
     def restore(self, commands: Iterable[list[bytes]]) -> None:
         """Replace all definitions with those in `commands`. An unchanged index keeps its contents.
@@ -222,6 +284,7 @@ class Catalog:
         If two definitions have the same name, the later one wins.
         """
         before, self.indexes, self.aliases, self.skipped = self.indexes, {}, {}, {}
+        notes: list[Note] = []
         for command in expanded(commands):
             try:
                 match command:
@@ -231,12 +294,14 @@ class Catalog:
                         index = before.get(name)
                         if index is None or index.definition != definition:
                             index = self._new_index(definition)
-                        index.synonyms, index.built_fields = Synonyms(), None
+                        index.synonyms, index.built_fields, index.verdict = Synonyms(), None, FITS
                         self.indexes[name] = index
                         self.skipped.pop(name, None)
                     case [b"FT._RESTOREIFNX", b"SKIPPED", name, reason]:
                         self.note_skipped(name, reason)
                         log_skipped([b"FT.CREATE", name], CommandError(reason))
+                    case [b"FT._RESTOREIFNX", b"PENDING", _, word] if note := Note.parse(word):
+                        notes.append(note)
                     case [b"FT._RESTOREIFNX", b"PENDING", name, field]:
                         self.note_pending(name, field)
                     case [b"FT._RESTOREIFNX", b"BUILT", name, count]:
@@ -255,6 +320,7 @@ class Catalog:
                 log_skipped(command, error)
                 if command[0] == b"FT.CREATE":
                     self.note_skipped(command[1], error.message)
+        self._restore_notes(notes)
         old, new = set(before.values()), set(self.indexes.values())
         for index in old - new:
             self._forget(index)
@@ -275,7 +341,6 @@ class Catalog:
                 self._forget(index)
             self.indexes, self.aliases, self.skipped = saved
             restore_contents()
-            self.first_builds.indexes.update(self.indexes.values())
             self._mask_version = None
             self._changed(self.indexes.values())
 
@@ -293,6 +358,7 @@ class Catalog:
             self.idle_times.add(index)
             index.match_cache.queries.clear()  # its synonyms may have changed
             index.version += 1
+        self.first_builds.indexes.update(indexes)
         self._count_memory(indexes)
         self.on_work()
 
@@ -309,22 +375,83 @@ class Catalog:
 
     def _note_finished(self) -> None:
         if self.first_builds.indexes and self.has_all_keys() and not self.follower.is_replaced:
-            self.first_builds.note_finished(self.follower.full_builds())
+            self.first_builds.note_finished(self._building_anywhere())
+
+    def _building_anywhere(self) -> Callable[[Index], bool]:
+        """The first shard speaks for all, so its first builds last until the others' have ended."""
+        builds = self.follower.full_builds()
+        mask = self.server_builds() if self._ctx.runner.memory_limit.is_first else 0
+
+        def is_building(index: Index) -> bool:
+            if index in builds or not mask or index.built_fields is None:
+                return index in builds
+            name = index.definition.name
+            return any(mask & one == one for one in (index_bits(name), field_bits(name, ANY_FIELD)))
+
+        return is_building
+
+    def record(self) -> None:
+        """Tell the AOF and replicas what has changed about the builds. Call it outside commands."""
+        indexes = self.first_builds.indexes
+        if not indexes or self.follower.is_replaced or self.follower.may_roll_back:
+            return
+        is_building = self._building_anywhere()
+        busy = {index for index in indexes if is_building(index)}
+        self.first_builds.note_finished(busy.__contains__)
+        for index in indexes:
+            self.first_builds.record(index)
+            if index not in busy and not index.is_abandoned:
+                self._former.record(index)
+        self.first_builds.indexes = busy
+
+    def _obey_verdicts(self) -> None:
+        """Stop and resume builds as the primary has, or take over from it after a promotion."""
+        if self.follower.may_roll_back or not self.has_all_keys():
+            return
+        is_replica = self._ctx.keyspace.replica
+        for index in list(self.first_builds.indexes):
+            before, verdict = index.obeyed, index.verdict if is_replica else FITS
+            if before == verdict == FITS:
+                continue
+            index.obeyed, kept = verdict, verdict.kept_fields
+            if before.kept_fields is not None and index.kept_fields != kept:
+                self._resume(index)
+            if kept is not None and (index.kept_fields is None or index.kept_fields > kept):
+                index.pending |= index.fields_after(kept) if kept else set()
+                self._stop(index, is_backfill=kept > 0)
+            if not is_replica and before.built_fields is not None:
+                self._judge_inherited(index, before.built_fields)
+
+    def _judge_inherited(self, index: Index, built_fields: int) -> None:
+        """Apply maxmemory to a first build that the former primary had not finished."""
+        self.first_builds.begin(index, built_fields)
+        if index.stop or index.is_partial or index in self.follower.building():
+            return
+        size = self._sizes[index]
+        if not self._limit.is_trivial(size) and self._limit.lacks(-size * INHERITED_EXCESS_SHARE):
+            index.pending |= index.fields_after(built_fields) if built_fields else set()
+            self._stop_oversized(index)
 
     def is_suspended(self) -> bool:
         """Whether the scans wait for a shortage of memory to pass. Only first builds do."""
         builds = self.follower.full_builds() if PRESSURE.level else ()
-        return bool(builds) and all(map(is_first_build, builds)) and PRESSURE.suspends_work
+        are_new = all(is_first_build(index) and not index.former_size for index in builds)
+        return bool(builds) and are_new and PRESSURE.suspends_work
 
     def needs_eviction(self) -> bool:
         """Whether a first build is running above maxmemory."""
         limit = self._ctx.runner.memory_limit
         builds = self.follower.full_builds() if limit.maximum else ()
-        return any(map(is_first_build, builds)) and limit.room() < 0
+        return any(map(self._is_limited, builds)) and limit.room() < 0
+
+    def _is_limited(self, index: Index) -> bool:
+        """Whether maxmemory applies to an index's running build."""
+        return is_first_build(index) and (not index.former_size or self._former.growth(index) > 0)
 
     def finish_build(self, index: Index, seconds: float, *, needs_pending: bool) -> None:
         """Build what a query needs of an index, within `seconds`. Raises CommandError."""
         until = monotonic() + seconds
+        self._obey_verdicts()
         while not self.follower.catch_up(
             index, seconds, needs_pending=needs_pending, gives_up=self._oversized_build
         ):
@@ -335,6 +462,7 @@ class Catalog:
                     raise CommandError(INDEX_NOT_READY)
             if (seconds := until - monotonic()) <= 0:
                 raise CommandError(INDEX_NOT_READY)
+        self._reserve()
         if index.is_abandoned or (index.stop is not None and needs_pending):
             raise CommandError(INDEX_STOPPED)
 
@@ -344,8 +472,7 @@ class Catalog:
         First builds go before rebuilds. Within each kind, tiny ones go last. Otherwise added fields
         go first, and then the newest index, because the older ones are more likely in use.
         """
-        if self.follower.touched:
-            self._count_memory(self.follower.touched)
+        self._reserve()
         builds = self.follower.full_builds()
         sizes = {
             index: sum(index.fields[name].memory() for name in index.pending)
@@ -354,10 +481,13 @@ class Catalog:
             for index, is_backfill in builds.items()
         }
         limit = self._limit
-        first = {index: size for index, size in sizes.items() if is_first_build(index)}
+        first = {index: size for index, size in sizes.items() if self._is_limited(index)}
+        is_new = not all(index.former_size for index in first)
         for some, is_rebuild in (first, False), (sizes, True):
             size = sum(some.values())
-            if not limit.is_trivial(size) and limit.is_exceeded(size, is_rebuild=is_rebuild):
+            if not limit.is_trivial(size) and limit.is_exceeded(
+                size, is_rebuild=is_rebuild, is_new=is_new
+            ):
                 return min(
                     (index for index in reversed(self.indexes.values()) if index in some),
                     key=lambda index: (limit.is_trivial(sizes[index]), not index.is_adding_fields),
@@ -431,7 +561,10 @@ class Catalog:
     def abandon(self, message: AbandonIndex) -> None:
         """Free this shard's part of the builds that some shard has given up."""
         maximum = self._ctx.runner.memory_limit.maximum
-        if self.follower.may_roll_back or maximum != message["maxmemory"]:
+        if maximum != message["maxmemory"]:
+            return
+        if self.follower.may_roll_back:
+            self._put_off = [message]  # each names all that its sender has stopped
             return
         for command, fields, built_fields in message["builds"]:
             index = self.indexes.get(command[1])
@@ -452,11 +585,19 @@ class Catalog:
         maximum = self._ctx.runner.memory_limit.maximum
         for index in self.indexes.values():
             stop = index.stop
+            if self._ctx.keyspace.replica and index.verdict.kept_fields is not None:
+                continue  # only its primary can resume it
             if stop is not None and (
                 has_room or maximum > stop.maxmemory or maximum == 0 < stop.maxmemory
             ):
-                self.follower.rescan(index, is_backfill=stop.is_backfill)
-                self._changed([index])
+                self._resume(index)
+        self.first_builds.indexes.update(self.indexes.values())  # the role may have changed too
+        self.on_work()
+
+    def _resume(self, index: Index) -> None:
+        if index.stop is not None:
+            self.follower.rescan(index, is_backfill=index.stop.is_backfill)
+            self._changed([index])
 
     def stopped(self) -> list[bytes]:
         return [name for name, index in self.indexes.items() if index.stop is not None]
@@ -469,6 +610,9 @@ class Catalog:
         Call this outside any command. Each kind of work may take about `seconds`, so the whole call
         can take a few times that.
         """
+        if self._put_off:
+            self.abandon(self._put_off.pop())
+        self._obey_verdicts()
         # An oversized build cannot be stopped before its transaction ends, so it waits for that.
         waits = self.follower.may_roll_back and self._oversized_build() is not None
         waits = waits or self.is_suspended()
@@ -485,7 +629,8 @@ class Catalog:
                 touched.add(index)
                 if not index.work():
                     self._working.remove(index)
-        self._count_memory(touched)
+        self._reserve()
+        self.first_builds.indexes.update(filter(self._former.is_outdated, touched))
         touched.clear()
         self._note_finished()
         may_stop = not (self.follower.is_paused or self.follower.may_roll_back)
@@ -524,7 +669,16 @@ class Catalog:
             size += self.shared_memory(index)
             self._bytes += size - self._sizes.get(index, 0)
             self._sizes[index] = size
-        self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
+        used = self._bytes + self.follower.memory()
+        self._ctx.runner.memory_limit.search_bytes = used + self._reserved
+
+    def _reserve(self) -> None:
+        """Count the changed indexes, and what rebuilds will need beyond what can be evicted."""
+        limit, self._reserved = self._ctx.runner.memory_limit, 0
+        self._count_memory(self.follower.touched)
+        if limit.maximum and (unused := self._former.unused(self.follower.building())):
+            self._reserved = max(unused - limit.cached_bytes, 0)
+            self._count_memory(())
 
     def shared_memory(self, index: Index) -> int:
         """Return the size in bytes of an index's definition and synonyms.

@@ -583,6 +583,8 @@ class Follower:
         self._builds.clear()
         for index in self._indexes:
             self._clear(index)
+            if index.built_fields and index.stop is None:  # so that they can be given up alone
+                index.pending |= index.fields_after(index.built_fields)
         self._forget_expiries()
         self.touched |= self._indexes
         if indexes := [index for index in self._indexes if not index.is_abandoned]:

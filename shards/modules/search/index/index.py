@@ -18,6 +18,7 @@ from shards.modules.search.fields.string_order import StringOrder
 from shards.modules.search.index.deadlines import NEVER, Deadlines
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
 from shards.modules.search.index.match_cache import MatchCache
+from shards.modules.search.index.notes import FITS
 from shards.modules.search.index.subsets import Subsets
 from shards.modules.search.index.synonyms import Synonyms
 from shards.modules.search.schema.definition import LANGUAGES
@@ -72,6 +73,15 @@ class Index:
         """How many of the leading fields have ever been complete. None means all."""
         self.recorded_fields: int | None = None
         """`built_fields` as the AOF and snapshots have it."""
+        self.verdict = FITS
+        """What the files and the replication stream last said of its build."""
+        self.obeyed = FITS
+        """The verdict that this shard has last acted on as a replica."""
+        self.former_size = 0
+        """Its bytes before the rebuild that is running or was given up; 0 if unknown."""
+        self.recorded_size = 0
+        self.recorded_slots = 0
+        """How many slots the shard had at `recorded_size`."""
         self.clear()
 
     def clear(self) -> None:
@@ -241,6 +251,17 @@ class Index:
     @property
     def is_adding_fields(self) -> bool:
         return bool(self.pending) and self.stop is None
+
+    @property
+    def kept_fields(self) -> int | None:
+        """How many of the leading fields have survived a stop. None if nothing is stopped."""
+        if self.stop is None:
+            return None
+        fields = () if self.is_abandoned else self.definition.fields
+        return next((at for at, one in enumerate(fields) if one.name in self.pending), len(fields))
+
+    def fields_after(self, count: int) -> set[bytes]:
+        return {field.name for field in self.definition.fields[count:]}
 
     def unready(self) -> set[bytes]:
         """Return the names of the fields that FT.ALTER has added and is still indexing.
