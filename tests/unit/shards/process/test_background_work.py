@@ -46,7 +46,7 @@ def delays_until(loop, is_done):
 
 def test_an_index_build_pauses_only_on_a_busy_shard(shard, pause):
     loop = Mock()
-    Indexing(loop, shard.shard.executor, Mock(), 0).start()
+    Indexing(loop, shard.shard.executor, Mock(index_builds=int), 0).start()
     shard.ask("FT.CREATE i SCHEMA n NUMERIC")
     _, *delays = delays_until(loop, lambda: not shard.catalog.follower.is_scanning)
     assert set(delays) == {pause}

@@ -17,7 +17,7 @@ from tests.support.search import SearchShard
 @pytest.mark.parametrize("loads", [True, False])
 def test_an_index_is_not_reported_as_built_while_the_keys_are_loading(loads):
     shard = SearchShard()
-    indexing = Indexing(Mock(), shard.shard.executor, Mock(), 0)
+    indexing = Indexing(Mock(), shard.shard.executor, Mock(index_builds=int), 0)
     shard.ask("FT.CREATE i SCHEMA t TAG")  # as replayed from the AOF
     shard.ask("HSET a t x")
     shard.settle()  # index the keys loaded so far
