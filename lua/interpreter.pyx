@@ -84,7 +84,7 @@ cdef enum:
     SPARE_BYTES_KEPT = 2 << 20      # of all that are kept: garbage is freed all at once
     HOOK_INSTRUCTIONS = 100000      # between two calls of Caller.interrupt
     DEADLINE_INSTRUCTIONS = 200     # between two checks of a deadline; each return checks it too
-    LARGE_GROWTH_BYTES = 4096       # of one allocation
+    LARGE_GROWTH_BYTES = 512        # of one allocation
     LUA_MASKRET = 2
     LUA_HOOKCOUNT = 3               # in lua_Debug.event
     SCRIPT_CAN_ROLL_BACK = 8        # beside page.ScriptState
@@ -240,7 +240,7 @@ cdef bint is_early_check_due(Interpreter interpreter) noexcept:
 
 cdef void check_soon(Machine *m) noexcept with gil:
     """A few instructions can allocate a lot, so do not wait for the hook's next regular call."""
-    if is_early_check_due(<Interpreter>m.owner):
+    if (<Interpreter>m.owner).caller.is_check_due():
         lua_sethook(m.state, hook, LUA_MASKCOUNT, 1)
 
 
@@ -264,11 +264,19 @@ cdef void hook(lua_State *L, lua_Debug *record) noexcept:
         return
     if not m.running:
         return
-    if m.ended or (is_interrupt_due(<Interpreter>m.owner) and interrupted(m)):
+    if m.ended or must_end(<Interpreter>m.owner):
         m.ended = True
         lua_sethook(L, hook, LUA_MASKCOUNT, 1)      # until nothing of it is left
         end_script(L)
     install_hook(L, (<Interpreter>m.owner).hook_step)
+
+
+cdef bint must_end(Interpreter interpreter) noexcept:
+    """Between its interrupts, a busy script's memory is still checked."""
+    if is_interrupt_due(interpreter):
+        return interpreter.caller.interrupt(&interpreter.machine)
+    return interpreter.caller.is_check_due() and interpreter.machine.flags & SCRIPT_BUSY and (
+        interpreter.caller.is_overdue(&interpreter.machine))
 
 
 cdef bint is_interrupt_due(Interpreter interpreter) noexcept:

@@ -11,6 +11,8 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 LIMIT = 256 << 20
 OK = b"+OK\r\n"
 TABLE = "local t = {} for n = 1, ARGV[1] do t[n] = n .. string.rep('x', 100000) end"
+SMALL_VALUES = """local t, row = {}, {string.rep('x', 250):byte(1, -1)}
+for n = 1, ARGV[1] * 25 do t[n] = {unpack(row)} end"""
 WRITES = "local text = string.rep('x', 100000) for n = 1, ARGV[1] do redis.call('SET', n, text) end"
 TRANSFER = "redis.call('DECRBY', 'from', 10) {} return redis.call('INCRBY', 'to', 10)"
 
@@ -22,8 +24,13 @@ def start(own_server, *options):
 
 @pytest.mark.parametrize(
     ("command", "script"),
-    [("EVAL_RO", TABLE), ("EVAL", TRANSFER.format(TABLE)), ("EVAL", TRANSFER.format(WRITES))],
-    ids=["only reads", "builds a table", "writes"],
+    [
+        ("EVAL_RO", TABLE),
+        ("EVAL", SMALL_VALUES),
+        ("EVAL", TRANSFER.format(TABLE)),
+        ("EVAL", TRANSFER.format(WRITES)),
+    ],
+    ids=["only reads", "small values", "builds a table", "writes"],
 )
 def test_a_script_that_does_not_fit_leaves_no_trace(own_server, command, script):
     server = start(own_server)
@@ -35,6 +42,16 @@ def test_a_script_that_does_not_fit_leaves_no_trace(own_server, command, script)
         assert client.call("DEBUG", "DIGEST") == before
         until(lambda: replicas.info(server, "memory")["mem_pressure"] == "ample")
         assert not client.call(command, script, 0, 300).startswith(b"-")  # 30 MB do fit
+
+
+@pytest.mark.parametrize("keys", [[], ["a", "b"]], ids=["in a shard", "in a worker"])
+def test_a_script_is_still_watched_once_it_is_busy(own_server, keys):
+    options = "--memory-limit", str(LIMIT), "--busy-reply-threshold", "1"
+    server = own_server(shards=len(keys) or 1, workers=1, extra=options)
+    script = f"redis.call('KEYS', '*') for n = 1, 1e7 do end {TABLE}"
+    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+        assert b"used too much memory" in client.call("EVAL", script, len(keys), *keys, 4000)
+        assert memory.peak_bytes() < LIMIT
 
 
 def test_the_rest_of_its_block_takes_effect(own_server):
