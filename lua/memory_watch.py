@@ -6,6 +6,7 @@ Instead of adding those up, this measures how much the processes that work for i
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ MARGIN_BYTES: Final = 16 << 20
 """What a script can allocate between two checks."""
 AMPLE_BYTES: Final = 1 << 30
 """With this much free, Lua's own limit comes first, and scripts are spared the undo log."""
+GUARDED_CALLS: Final = 8
 OVERRUN_BYTES_MIN: Final = 64 << 20
 OVERRUN_SHARE: Final = 0.5
 """A script under script-time-limit may pass maxmemory by the larger of these two."""
@@ -28,9 +30,15 @@ PAST_MAXMEMORY: Final = (
 )
 
 
-def could_fill_memory() -> bool:
-    """Whether every script needs an undo log. It is too late to start one after the first write."""
-    return PRESSURE.is_enforced and PRESSURE.room_until(Level.DROP) < AMPLE_BYTES
+def guarded_calls() -> int:
+    """How many calls of each script need an undo log until the next tick.
+
+    It is too late to start one after the first write. A script that runs many times in a tick is a
+    short one, which the log would only slow down.
+    """
+    if not PRESSURE.is_enforced or PRESSURE.room_until(Level.DROP) >= AMPLE_BYTES:
+        return 0
+    return GUARDED_CALLS if PRESSURE.room_until(Level.GIVE_BACK) > 0 else sys.maxsize
 
 
 class MemoryWatch:

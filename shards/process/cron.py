@@ -11,7 +11,7 @@ from collections.abc import Callable
 from actors.ipc.boot import Boot
 from actors.ipc.pressure import PRESSURE
 from actors.ipc.zmtp import trim_links
-from lua.memory_watch import could_fill_memory
+from lua.memory_watch import guarded_calls
 from sessions.stats.slowlog import Monitor
 from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
@@ -227,7 +227,7 @@ class Cron:
             pause = min(PRESSURE.seconds_to_reading, pause)
         if PRESSURE.level:
             self.reclaimer.hurry()
-        self.runner.context.scripts.guards_memory = could_fill_memory()
+        self.runner.context.scripts.guard(guarded_calls())
         self.loop.call_later(pause, self._watch_pressure, changes)
 
     def is_frozen(self) -> bool:

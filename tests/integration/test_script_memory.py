@@ -54,6 +54,15 @@ def test_a_script_is_still_watched_once_it_is_busy(own_server, keys):
         assert memory.peak_bytes() < LIMIT
 
 
+def test_a_frequent_script_leaves_a_rare_one_its_undo_log(own_server):
+    server = start(own_server)
+    frequent = [("EVAL", "return redis.call('INCR', 'calls')", 0)] * 500
+    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+        replies = client.pipeline([*frequent, ("EVAL", TRANSFER.format(WRITES), 0, 4000)])
+        assert (replies[-2], b"rolled back" in replies[-1]) == (b":500\r\n", True)
+        assert memory.peak_bytes() < LIMIT
+
+
 def test_the_rest_of_its_block_takes_effect(own_server):
     server = start(own_server, "--appendonly", "yes")
     block = ("MULTI",), ("SET", "a", 1), ("EVAL", TRANSFER.format(TABLE), 0, 4000), ("DEL", "b")

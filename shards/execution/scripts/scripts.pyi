@@ -17,7 +17,6 @@ class ShardScripts:
 
     busy_ms: int  # busy-reply-threshold
     memory: MemoryWatch | None
-    guards_memory: bool  # every script keeps an undo log, because it could fill the memory
     limit_ms: int  # script-time-limit
     runaways: Runaways | None
     undo_bytes_max: int  # a script with a larger undo log cannot be stopped
@@ -56,6 +55,7 @@ class ShardScripts:
     def speculator(self) -> Any: ...  # shards.execution.speculation.speculator.Speculator
     @property
     def lock_queries(self) -> LockQueries: ...
+    def guard(self, calls: int) -> None: ...
     def lacking(
         self, keys: list[bytes], remote_of: Callable[[list[bytes]], list[bytes]]
     ) -> list[bytes]: ...

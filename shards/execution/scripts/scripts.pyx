@@ -150,7 +150,8 @@ cdef class ShardScripts(Caller):
     cdef str why_not_undoable
     cdef public uint64_t undo_bytes_max
     cdef uint64_t kept_before           # in other undo logs
-    cdef public bint guards_memory      # see lua.memory_watch.could_fill_memory
+    cdef Py_ssize_t guarded_calls       # see `guard`
+    cdef dict calls                     # since then, by the hash of a script's name or text
     cdef int64_t data_before            # `data_bytes` when the script began
     cdef bytes reversible               # by command id
     # For a rerun of their EXEC: {address of the command: (error, ticks)} of stopped scripts.
@@ -201,6 +202,10 @@ cdef class ShardScripts(Caller):
 
     def __dealloc__(self):
         buffer_free(&self.args)
+
+    def guard(self, Py_ssize_t calls):
+        """Give each script's next so many calls an undo log, because they could fill the memory."""
+        self.guarded_calls, self.calls = calls, {}
 
     def lacking(self, list keys not None, remote_of not None):
         """The undeclared keys that the running command may not use yet; see `Context.need`."""
@@ -627,6 +632,14 @@ cdef inline bytes script_of(const Call *outer):
     return outer.argv.args[1].data[:outer.argv.args[1].length]
 
 
+cdef bint is_guarded(ShardScripts scripts, const Call *outer) noexcept:
+    script = hash(script_of(outer))
+    cdef Py_ssize_t calls = scripts.calls.get(script, 0)
+    if calls < scripts.guarded_calls:
+        scripts.calls[script] = calls + 1
+    return calls < scripts.guarded_calls
+
+
 cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
     """Apply script-time-limit. An exempt script keeps its undo log, for SCRIPT KILL ROLLBACK."""
     cdef Store *store = scripts.runner.shard.store
@@ -634,7 +647,8 @@ cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
     scripts.begin_checks()
     scripts.is_undoable = scripts.may_move
     scripts.why_not_undoable = "it has no undo log"
-    if likely(limit_ms == 0 and not scripts.guards_memory) or store.replaying:
+    if store.replaying or likely(limit_ms == 0) and not (
+            scripts.guarded_calls and is_guarded(scripts, outer)):
         return
     scripts.is_undoable |= not is_tentative(store)
     scripts.kept_before = store.kept.bytes
