@@ -38,6 +38,11 @@ def record_of(index: Index) -> list[bytes]:
     return [RESTORE, BUILT, index.definition.name, ALL if count is None else b"%d" % count]
 
 
+def verdict_on(index: Index) -> Verdict:
+    """A rebuild that only this server had no room for is no reason to stop a copy's."""
+    return FITS if index.built_fields is None else Verdict(index.built_fields, index.kept_fields)
+
+
 class FirstBuilds:
     def __init__(self, ctx: Context) -> None:
         self._ctx = ctx
@@ -85,7 +90,7 @@ class FirstBuilds:
             index.recorded_fields = index.built_fields
             with ctx.effects.only(TO_AOF):
                 ctx.propagate(record_of(index), 0)
-        verdict = index.verdict if ctx.keyspace.replica else Verdict.of(index)
+        verdict = index.verdict if ctx.keyspace.replica else verdict_on(index)
         if verdict != index.verdict and (is_needed or index.verdict != FITS):
             index.verdict = verdict
             with ctx.effects.only(TO_AOF | TO_REPLICAS if limit.is_first else TO_AOF):

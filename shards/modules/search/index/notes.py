@@ -14,13 +14,10 @@ in earlier releases:
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from persistence.rdb.definitions import RESTORE
 from protocol.modules import PENDING
-
-if TYPE_CHECKING:
-    from shards.modules.search.index.index import Index
 
 VERDICT: Final = b"verdict"
 SIZE: Final = b"size"
@@ -50,11 +47,6 @@ class Verdict(NamedTuple):
 
     built_fields: int | None = None  # how many have been complete; None means all
     kept_fields: int | None = None  # how many remain after a stop; None if nothing is stopped
-
-    @classmethod
-    def of(cls, index: Index) -> Verdict:
-        """A rebuild that only this server had no room for is no reason to stop a copy's."""
-        return FITS if index.built_fields is None else cls(index.built_fields, index.kept_fields)
 
     @classmethod
     def in_note(cls, note: Note) -> Verdict:
