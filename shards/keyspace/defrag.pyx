@@ -4,7 +4,8 @@ A block that directly follows a gap is reallocated. malloc picks the smallest ga
 small gaps fill up while large ones grow. Each pass moves the first blocks of every run of live
 ones, so it takes a few passes to clear a sparse region.
 
-Entries, slot tables, listpacks and intsets move. The nodes of large collections do not.
+Entries, slot tables, listpacks and intsets move, and so do the parts of hashes and sets of up to
+DICT_BYTES_MAX. The nodes of other collections do not.
 
 That is too slow for the thinly spread gaps that a slot move leaves. A pass with a Zone (zone.pxd)
 instead moves all such blocks out of one range of the heap.
@@ -29,8 +30,11 @@ from shards.keyspace.table cimport (
 )
 from shards.keyspace.zone cimport Zone
 from shards.memory.allocation cimport Pool, malloc_usable_size, pool_alloc, pool_free, pool_resize
+from shards.types.dict cimport SEGMENT_BUCKETS, Dict, dict_relocate
 from shards.types.intset cimport Intset, intset_bytes
-from shards.types.kinds cimport ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX
+from shards.types.kinds cimport (
+    ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, TYPE_HASH, TYPE_SET,
+)
 from shards.types.listpack cimport Listpack
 
 from shards.memory.heap import heap_start
@@ -47,6 +51,7 @@ cdef enum:
     RUN_ENTRIES_MAX = 16            # adjacent ones, moved in one visit
     GUESS_BYTES = 256               # a longer key name ends such a run
     BLOCK_BYTES_MAX = 32 << 10      # larger blocks stay in place
+    DICT_BYTES_MAX = 64 << 10       # a step may visit 16 of them
     ZONE_BYTES_MAX = 128 << 10      # of a block that is moved out of a Zone
     GAP_FRACTION_MIN = 16           # so do those that are this many times larger than the gap
     GAP_WASTE_MAX = 8 << 10         # HeapSweep returns the rest of a larger gap
@@ -60,6 +65,19 @@ cdef inline size_t compact_value_bytes(const Entry *entry) noexcept nogil:
     if entry_encoding(entry) == ENCODING_INTSET:
         return intset_bytes(<const Intset *>entry_pointer(entry))
     return 0
+
+
+cdef inline bint is_small_dict(const Entry *entry) noexcept nogil:
+    if entry_type(entry) not in (TYPE_HASH, TYPE_SET) or entry_encoding(entry) != ENCODING_HT:
+        return False
+    cdef const Dict *value = <const Dict *>entry_pointer(entry)
+    return value.bytes <= DICT_BYTES_MAX and value.buckets <= SEGMENT_BUCKETS
+
+
+cdef void *move_part(void *defrag, Pool *pool, void *block, size_t size) noexcept:
+    if not (<DefragPass>defrag)._should_move(block, size):
+        return block
+    return (<DefragPass>defrag)._move(pool, block, size)
 
 
 @cython.final
@@ -178,6 +196,10 @@ cdef class DefragPass:
         cdef Key key
         if size and self._should_move(value, size) and self._find_movable(database, entry, &key):
             entry_set_pointer(entry, entry_encoding(entry), self._move(&database.pool, value, size))
+        elif self.zone is None and is_small_dict(entry) and self._find_movable(
+                database, entry, &key):
+            entry_set_pointer(entry, ENCODING_HT, dict_relocate(
+                &database.pool, <Dict *>entry_pointer(entry), move_part, <void *>self))
 
     cdef void _visit_entry(self, Database *database, Entry *entry) noexcept:
         """Move an entry and those right behind it: the more of them, the larger the gap is."""

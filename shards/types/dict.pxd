@@ -85,6 +85,8 @@ cdef struct DictIterator:       # zeroed: before the first member
     uint32_t offset             # of the next record in the block
 
 ctypedef void (*DictVisit)(void *context, const DictItem *item) noexcept nogil
+# Returns the block, or a copy that replaces it in the pool.
+ctypedef void *(*DictMove)(void *context, Pool *pool, void *block, size_t size) noexcept
 
 cdef void dict_rules_default(DictRules *rules, const uint64_t *seed) noexcept nogil
 
@@ -93,6 +95,10 @@ cdef Dict *dict_new(Pool *pool, const DictRules *rules, DictKind kind) noexcept 
 cdef void dict_free(Pool *pool, Dict *dict) noexcept nogil
 # Members and values; not for DICT_NODES. O(n).
 cdef Dict *dict_copy(Pool *pool, const Dict *dict) noexcept nogil
+
+# Give each allocation, but those of `deadlines`, to `move`. Returns the dict's new address. For at
+# most SEGMENT_BUCKETS, and not for DICT_NODES. Its order and cursors stay. O(n)
+cdef Dict *dict_relocate(Pool *pool, Dict *dict, DictMove move, void *context) noexcept
 
 # Split buckets until there are so many, to iterate as the dict that it is a copy of. O(added)
 cdef void dict_grow(Pool *pool, Dict *dict, uint32_t buckets) noexcept nogil

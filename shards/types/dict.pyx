@@ -459,6 +459,30 @@ cdef void dict_free(Pool *pool, Dict *dict) noexcept nogil:
     pool_free(pool, dict)
 
 
+cdef Dict *dict_relocate(Pool *pool, Dict *dict, DictMove move, void *context) noexcept:
+    cdef uint64_t before = pool.bytes
+    cdef uint32_t bucket
+    cdef Block *block
+    cdef uint8_t *record
+    cdef Far *far
+    dict = <Dict *>move(context, pool, dict, sizeof(Dict))
+    dict.first = <Block **>move(context, pool, dict.first, dict.first_size * sizeof(Block *))
+    for bucket in range(dict.buckets):
+        block = dict.first[bucket]
+        if block == NULL:
+            continue
+        block = dict.first[bucket] = <Block *>move(context, pool, block, sizeof(Block) + block.used)
+        record = block_records(block)
+        while record < block_records(block) + block.used:
+            if record[1] == FAR:
+                far = record_far(record)
+                far = <Far *>move(context, pool, far, sizeof(Far) + far.length + far.value_length)
+                store64(record + 2, <uint64_t><size_t>far)
+            record += record_bytes(dict.kind, record)
+    dict.bytes += pool.bytes - before
+    return dict
+
+
 cdef Dict *dict_copy(Pool *pool, const Dict *dict) noexcept nogil:
     cdef uint64_t before
     cdef Dict *copy = dict_new(pool, dict.rules, <DictKind>dict.kind)

@@ -71,3 +71,18 @@ def test_commands_and_snapshots_are_unaffected(seed: int, has_zone: bool) -> Non
         assert digest(load(b"".join(pieces))) == expected
         assert digest(shard) == digest(model)
     assert sum(moved) > 1000
+
+
+@pytest.mark.parametrize("command", ["HSET", "SADD"])
+@pytest.mark.parametrize(("members", "moves"), [(150, True), (250, False)])
+def test_the_members_of_a_moderate_hash_or_set_move(command, members, moves):
+    shard = Shard()
+    for number in range(members):
+        shard.call(command, "key", b"%300d" % number, *["value"] * (command == "HSET"))
+    scan = command[0] + "SCAN", "key", 0, "COUNT", 1000
+    before = shard.call(*scan)
+    defrag = DefragPass(shard.keyspace, force=True)
+    while defrag.step():
+        pass
+    shard.keyspace.check()
+    assert (defrag.moved > members, shard.call(*scan)) == (moves, before)
