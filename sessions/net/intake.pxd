@@ -7,6 +7,7 @@ Contract
 1. Uploads are read, oldest first, as long as they fit in the budget. The budget also covers the
    finished ones until they are answered, unless they are waiting for some client.
 2. The oldest upload that is not slow is read even if it does not fit, so any size gets through.
+   So is the next one of at most a quarter its size, and so on, which adds a third at most.
 3. A slow upload keeps its share but holds nobody up, and a silent one loses its turn. So a client
    that waits for another connection before it sends the rest causes no deadlock.
 4. A client's next upload joins the end of the line.

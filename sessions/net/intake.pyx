@@ -18,6 +18,7 @@ cdef enum:
     OPTIONS_MAX = 4                 # arguments behind a large value that are taken for small
     BRISK_BYTES = 64 << 10          # an upload that takes longer than SLOW_MS for this is slow
     SLOW_MS = 100
+    OVERTAKING_FACTOR = 4           # see 2
     NO_ROOM_SLOW_MS = 1000
     SILENT_MS = 300
 
@@ -50,12 +51,15 @@ cdef inline size_t share_of(Session session) noexcept:
                <size_t>GUESSED_BYTES if is_open_ended else <size_t>SHARE_BYTES_MIN)
 
 
-cdef size_t unanswered_bytes(Session session, Upload upload) noexcept:
-    """Its requests that the server will finish without any client's help."""
+cdef size_t unanswered_bytes(Session session, Upload upload, bint has_room) noexcept:
+    """Its requests that the server will finish without any client's help.
+
+    A pause can last long, and reads go on meanwhile. So it counts only if there is no room.
+    """
     if ring_is_empty(&session.ring) and not session.state & STATE_BARRIER:
         upload.sent = 0
     if (session.blocked or session.waits_for_keys or session.state & STATE_UNREAD
-            or session.reader is not None):
+            or session.reader is not None or (has_room and session.state & STATE_PAUSED)):
         return 0
     cdef size_t size = max(<size_t>session.ring.bytes + session.running_bytes, upload.sent)
     if session.state & (STATE_PAUSED | STATE_SHARD_FULL | STATE_THROTTLED):
@@ -137,7 +141,7 @@ cdef class Intake:
         cdef Session session
         cdef Upload upload
         cdef list ended = [], admitted = []
-        cdef size_t size
+        cdef size_t size, leading_size = 0
         cdef int64_t slow_ms = SLOW_MS if self.has_room else NO_ROOM_SLOW_MS
         cdef bint may_lead, is_full = False
         self.used, self.has_leader = 0, False
@@ -146,7 +150,7 @@ cdef class Intake:
                 ended.append(session)
                 continue
             observe(session, upload, now_ms)
-            size = unanswered_bytes(session, upload)
+            size = unanswered_bytes(session, upload, self.has_room)
             self.used += size
             if not upload.is_waiting and now_ms - upload.grown_ms > max(slow_ms, SILENT_MS):
                 upload.is_finished = True
@@ -164,13 +168,15 @@ cdef class Intake:
                 self.used += size
                 continue
             is_full |= self.used + size > self.budget
-            if is_full and (self.has_leader or not (may_lead or upload.has_turn)):
+            if is_full and (self.has_leader and size * OVERTAKING_FACTOR > leading_size
+                            or not (may_lead or upload.has_turn)):
                 upload.has_turn = False
                 if upload.is_waiting:
                     session.active_ms = now_ms      # it is not idle
                 continue
             self.used += size
             self.has_leader, self.led_ms = True, now_ms
+            leading_size = size if is_full else max(leading_size, size)
             if upload.is_waiting:
                 admitted.append(session)
             if not upload.has_turn:

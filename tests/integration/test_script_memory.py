@@ -72,11 +72,12 @@ def test_the_rest_of_its_block_takes_effect(own_server):
         assert client.call("KEYS", "*") == b"*1\r\n$1\r\na\r\n"
 
 
-def test_a_script_that_replaces_more_than_is_free_is_not_stopped_for_its_undo_log(own_server):
+@pytest.mark.parametrize("size", [100_000, 70_000], ids=["as large", "smaller before"])
+def test_a_script_that_replaces_more_than_is_free_is_not_stopped_for_its_undo_log(own_server, size):
     server = start(own_server)
     with server.client(60) as client, MemoryPeak(server.pid) as memory:
         for n in range(1, 1101):
-            assert client.call("SET", n, bytes(100_000)) == OK
+            assert client.call("SET", n, bytes(size)) == OK
         assert client.call("EVAL", WRITES, 0, 1100) == b"$-1\r\n"
         assert memory.peak_bytes() < LIMIT
         assert client.pipeline(("GETRANGE", n, 0, 0) for n in (1, 1100)) == [b"$1\r\nx\r\n"] * 2

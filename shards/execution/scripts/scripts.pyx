@@ -74,7 +74,6 @@ from shards.lane.handler cimport (
 
 cdef enum:
     ARGS_KEEP = 4096
-    UNDO_DOMINANCE = 4      # an undo log of this many times a script's own growth is the problem
     SPECULATED_MAX = 16     # batches whose changes to the Lua state can still be undone
 
 # Of an undo log that is only kept to stop a script. It includes deleted values.
@@ -664,12 +663,12 @@ cdef inline int64_t data_bytes(const Store *store) noexcept:
 
 
 cdef bint is_undo_log_the_cause(ShardScripts scripts) noexcept:
-    """Whether a script would need little memory without its undo log, as one that replaces keys."""
+    """Whether the undo log is most of what a script holds, as when it replaces keys."""
     cdef Store *store = scripts.runner.shard.store
     if not scripts.undo.begun:
         return False
     cdef int64_t growth = data_bytes(store) - scripts.data_before + <int64_t>scripts.machine.used
-    return growth * <int64_t>UNDO_DOMINANCE < <int64_t>(store.kept.bytes - scripts.kept_before)
+    return growth < <int64_t>(store.kept.bytes - scripts.kept_before)
 
 
 cdef inline bint ends_after_call(ShardScripts scripts, Machine *m) noexcept:

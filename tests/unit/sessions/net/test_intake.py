@@ -90,6 +90,13 @@ def test_an_upload_above_the_budget_is_read_alone(driver: Driver):
     assert driver.advance() == [second.session]
 
 
+@pytest.mark.parametrize(("size_kib", "overtakes"), [(740, True), (760, False)])
+def test_a_much_smaller_upload_overtakes_large_ones(driver: Driver, size_kib: int, overtakes: bool):
+    _, _, smaller, _ = writers = driver.writers(3000, 3000, size_kib, size_kib)
+    assert [one.read() for one in writers] == [True, False, False, False]
+    assert driver.advance() == [smaller.session] * overtakes
+
+
 def test_small_requests_and_replication_links_never_wait(driver: Driver):
     assert [one.read() for one in driver.writers(3000, 3000)] == [True, False]
     small, link = driver.writers(30, 3000)
@@ -100,7 +107,7 @@ def test_small_requests_and_replication_links_never_wait(driver: Driver):
 
 @pytest.mark.parametrize("trickle", [0, 100])
 def test_a_silent_or_slow_upload_holds_nobody_up(driver: Driver, trickle: int):
-    slow, other = driver.writers(3000, 400)
+    slow, other = driver.writers(3000, 800)
     assert [slow.read(), other.read()] == [True, False]
     driver.advance()
     for admitted in [], [other.session]:
@@ -125,7 +132,7 @@ def test_a_client_that_keeps_writing_joins_the_end_of_the_line(driver: Driver):
 @pytest.mark.parametrize("has_room", [True, False])
 def test_a_stuck_shard_is_overtaken_only_while_there_is_room(driver: Driver, has_room: bool):
     driver.intake.limit(BUDGET, has_room)
-    (stuck,), (other,) = driver.writers(3000), driver.writers(400, shard=1)
+    (stuck,), (other,) = driver.writers(3000), driver.writers(800, shard=1)
     assert [stuck.read(), other.read()] == [True, False]
     driver.advance()
     stuck.finish()
