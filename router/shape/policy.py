@@ -116,10 +116,19 @@ def forecast_split(sample: Sample, groups: KeyGroups, shards: int, *, may_learn:
 
 
 def split_warning(sample: Sample, groups: KeyGroups, shards: int) -> str:
-    """Return why `shards` shards could serve the sampled traffic more slowly than one, or ""."""
+    """Return why `shards` shards could serve the sampled traffic no faster than one, or ""."""
     forecast = Forecast(sample, groups)
     is_slower = _is_dependent(forecast, shards) or forecast.overhead(shards) > OVERHEAD_MAX
-    return _veto(forecast, shards).reason if is_slower or _is_unroutable(forecast) else ""
+    is_futile = is_slower or _is_unroutable(forecast) or _is_gathered(sample, groups)
+    return _veto(forecast, shards).reason if is_futile else ""
+
+
+def _is_gathered(sample: Sample, groups: KeyGroups) -> bool:
+    """Return whether learned rules put nearly all work in one slot, even what needs no rule."""
+    plain = Sample([one for one in sample.requests if one.kind is not Kind.DEPENDENT])
+    return bool(groups.learned) and all(
+        Forecast(one, groups).hottest_share * SPEEDUP_MIN >= 1 for one in (sample, plain)
+    )
 
 
 def _is_unroutable(forecast: Forecast) -> bool:

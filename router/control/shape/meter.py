@@ -14,7 +14,7 @@ from protocol.commands import CommandTable, F
 from protocol.slots import active_groups, key_slot
 from router.common.key_templates import Template, predicts, template_of
 from router.control.supervisor.supervisor import Supervisor
-from router.shape.busy_slots import Busy, find_busy
+from router.shape.busy_slots import SAMPLES_MIN, Busy, find_busy
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.learning import needs_weighing
 from router.shape.load import Load
@@ -152,14 +152,17 @@ class Meter:
         """Convert samples of client traffic to the `Request` objects that `shards auto` analyzes.
 
         Requests with the same commands all get the median of their execution times, because
-        preemption can inflate any single measurement.
+        preemption can inflate any single measurement. A frequent key has a median of its own.
         """
         forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
+        counts = Counter((tuple(ids), *keys[:1]) for ids, *_, keys, _ in sampled)
         for ids, is_exec, commands, *rest in sampled:
-            forms[tuple(ids), is_exec, commands].append(rest)
+            key = tuple(rest[2][:1])
+            frequent = key if counts[tuple(ids), *key] >= SAMPLES_MIN else ()
+            forms[tuple(ids), is_exec, commands, frequent].append(rest)
         unroutable = _unroutable_scripts((call, keys) for *_, keys, call in sampled)
         requests: list[Request] = []
-        for (ids, is_exec, commands), alike in forms.items():
+        for (ids, is_exec, commands, _), alike in forms.items():
             used = [self._table.by_id[id] for id in ids]
             kind, everywhere = kind_of(used, is_exec=is_exec), needs_every_shard(used)
             median_us = sorted(us for us, *_ in alike)[len(alike) // 2]

@@ -22,9 +22,16 @@ class LoadPlacement:
         self.busy = self.busy or tuple(Unit(*unit) for unit in units)
 
     async def change(self, shards: int, busy: Busy) -> None:
-        if not (busy or self.busy):
-            return
-        self.busy = busy
+        """Begin another placement. A restart forgets it until `complete` is called."""
+        earlier, self.busy = self.busy, busy
+        if earlier:
+            await self._store(shards, ())
+
+    async def complete(self, shards: int) -> None:
+        if self.busy:
+            await self._store(shards, self.busy)
+
+    async def _store(self, shards: int, busy: Busy) -> None:
         try:
             await DATA_DISK.run(write_busy, Path(self._config["dir"]), shards, busy)
         except OSError as error:

@@ -397,6 +397,7 @@ class Resizer:
             logger.warning("Resharding stopped at %d shards: %s", len(shards), error)
         if self._error:
             await self.placement.change(len(shards), ())
+        await self.placement.complete(len(shards))
         if self._error and not self._ended.is_set():  # a new resize may have chosen shards
             self._chosen.clear()
         for shard in shards:

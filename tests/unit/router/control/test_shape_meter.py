@@ -40,3 +40,12 @@ def test_a_script_is_judged_by_the_keys_that_it_uses(keys, share):
     sampled = [([TABLE.table["EVALSHA"].id], False, 3, 5.0, 1, keys, None)]
     forecast = Forecast(Sample(Meter(None, TABLE.table)._requests(sampled)), NO_GROUPS)
     assert forecast.share(Kind.DEPENDENT, 4) == share
+
+
+@pytest.mark.parametrize(("count", "microseconds"), [(7, 10.0), (8, 900.0)])
+def test_a_frequent_key_is_priced_by_its_own_requests(count, microseconds):
+    sort = [TABLE.table["SORT"].id], False, 1
+    sampled = [(*sort, 900.0, 1, [b"large"], None)] * count
+    sampled += [(*sort, 10.0, 1, [b"small:%d" % n], None) for n in range(30)]
+    times = {one.keys: one.microseconds for one in Meter(None, TABLE.table)._requests(sampled)}
+    assert times[b"large",] - times[b"small:0",] == pytest.approx(microseconds - 10)

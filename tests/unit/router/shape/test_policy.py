@@ -8,7 +8,7 @@ from protocol.settings.key_groups import NO_GROUPS, Rule
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.forecast import Forecast
 from router.shape.load import Load, Machine
-from router.shape.policy import advise_several, advise_split
+from router.shape.policy import advise_several, advise_split, forecast_split, split_warning
 from router.shape.traffic import Kind, Request
 from router.table import full_table
 from tests.support.traffic import cache, flow, sample, script
@@ -179,3 +179,11 @@ def test_saturated_shards_grow_and_a_smaller_machine_shrinks():
     assert advise_several(LARGE, Load(3, work=2, shard_time=2.5)).shards == 11
     assert advise_several(LARGE, Load(3, work=1, shard_time=1.5)).shards == 3
     assert advise_several(TWO, PLAIN).shards == 2
+
+
+@pytest.mark.parametrize(("reads", "warns"), [("product:@a", True), ("k:@a", False)])
+def test_a_split_warns_if_its_rules_put_nearly_all_work_in_one_slot(reads, warns):
+    traffic = sample(script("product:@a product:@b") + cache(100, reads))
+    groups = forecast_split(traffic, NO_GROUPS, 3, may_learn=True).groups
+    assert groups.learned
+    assert ("of the work is on one key" in split_warning(traffic, groups, 3)) == warns
