@@ -1,6 +1,7 @@
 """Values of 12 to 600 kB, which are sent from where they lie, arrive intact."""
 
 import contextlib
+import os
 from random import Random
 
 import pytest
@@ -113,6 +114,9 @@ def test_each_of_many_blocked_readers_gets_its_own_entry(own_server, workers, si
             )
 
 
+@pytest.mark.skipif(
+    "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
+)
 def test_blocked_readers_share_a_large_entry_in_the_shard(own_server):
     server = own_server(shards=1, workers=1)
     with contextlib.ExitStack() as stack:
