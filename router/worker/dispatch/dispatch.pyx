@@ -228,7 +228,8 @@ cdef class WorkerDispatcher(WorkerState):
             watch_session(self.sequencer, session)
             link_command(self, session, &self.table.specs[header.id], raw)
         if exceeds(header.length, BULK_BYTES):
-            memory = session.detach_input(raw, header.length)   # if it fills the session's buffer
+            if session.input.buffer.used // 2 <= header.length:     # the link keeps all of it
+                memory = session.detach_input(raw, header.length)
             if memory == NULL:
                 raw = memory = duplicate(raw, header.length)
         # A blocked command counts as a write: its client is disconnected if the shard dies.
