@@ -13,6 +13,7 @@ import argparse
 import random
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
@@ -63,7 +64,7 @@ def main() -> None:
     parser.add_argument("--tree", type=Path, help="another built source tree to compare")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        starts = {
+        starts: dict[str, Callable[[], Server]] = {
             REDIS: lambda: start_redis((), NEWEST),
             "shardis": lambda: start_shardis(0, 0),
             "Relay": lambda: start_relay(folder),
