@@ -1,7 +1,9 @@
 from collections.abc import Callable
+from typing import final
 
 from sessions.core.session import Session
 
+@final
 class Intake:
     """Reads large requests in turn while memory is short."""
 

@@ -197,7 +197,7 @@ cdef inline bint may_be_lone_subscribe(Session session, char *data, size_t n) no
 cdef bint awaits_value(Session session) noexcept:
     """Whether the next read would go straight into the buffer of a large value."""
     return (
-        session.input.buffer.used and session.wanted > DIRECT_READ_BYTES_MIN
+        session.fd >= 0 and session.input.buffer.used and session.wanted > DIRECT_READ_BYTES_MIN
         and session.state == 0 and armed_events(session) & EPOLLIN
     )
 
@@ -482,7 +482,7 @@ cdef class Reactor(Poller):
         if tls is None:
             n = receive_stamped(session.fd, target, size, &session.arrived_ns)
             self._take(session, target, n, direct)
-            if unlikely(n == READ_BYTES) and not direct and session.fd >= 0 and awaits_value(session):
+            if unlikely(n == READ_BYTES) and not direct and awaits_value(session):
                 return self._readable(session)  # while its beginning is in the CPU's cache
             return 0
         n = tls.receive(target, size, &session.arrived_ns)
