@@ -183,3 +183,15 @@ def test_a_full_cache_evicts_before_a_large_block(
     assert (length, {*replies}) == (b"*%d" % (count + 1), {b"+OK" if write == "SET" else b":0"})
     evicted = len(old) - int(left[1:])
     assert 150 < evicted < min(count, 900) if evicts else evicted == 0
+
+
+@pytest.mark.parametrize("keys", [["a"], ["a", "b"]], ids=["in a shard", "across shards"])
+def test_the_garbage_of_a_finished_script_does_not_keep_memory_short(own_server, keys):
+    script = """for _, key in ipairs(KEYS) do redis.call('get', key) end
+    local texts = {} for n = 1, 400 do texts[n] = n .. string.rep('x', 100000) end return #texts"""
+    server = start(own_server, limit=2 * LIMIT)
+    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+        before = memory.current_bytes()
+        assert client.call("EVAL", script, len(keys), *keys) == b":400\r\n"
+        assert int(info(server, "memory")["used_memory_lua"]) < 8 << 20
+        until(lambda: memory.current_bytes() < before + (20 << 20))
