@@ -100,7 +100,7 @@ ABOVE_LIMIT_MS: Final = 1000
     _MAY_DROP,
     _STATED,
     _RUNS_ABOVE,
-    _FITTED_MS,
+    _CONFIRMED_MS,
     _BINDING_FREE,
     _DROP_LEVEL,
     _FIELDS,
@@ -128,7 +128,7 @@ class Pressure:
         """Begin to take readings for a new server. Call it before the first fork."""
         self._allocate()
         self._vitals, self._key_bytes, self._is_started = vitals, key_bytes, True
-        self.state[_STATED], self.state[_FITTED_MS] = container.STATED.size, vitals.clock()
+        self.state[_STATED], self.state[_CONFIRMED_MS] = container.STATED.size, vitals.clock()
 
     def set_stated_limit(self, size: int) -> None:
         """Apply `memory-limit`: here at once, and in other processes at their next reading."""
@@ -268,18 +268,21 @@ class Pressure:
     def _runs_above_limit(self, reading: container.Reading) -> bool:
         """Whether no drop could bring the server back under `memory-limit`.
 
-        Then the kernel evidently does not enforce it. A burst that the holders have yet to report
-        looks the same, so it must last, unless the keys and the processes explain it.
+        Then the kernel evidently does not enforce it. The holders' reports lag behind the reading,
+        so a new answer must last, unless the keys and the processes explain the excess.
         """
         state, now = self.state, self._vitals.clock()
         is_above = reading.free < min(reading.real_free, 0)
-        if is_above and state[_RUNS_ABOVE]:
-            return True
-        if not is_above or reading.free + sum(size for size, _ in self._sizes(_HELD)) >= 0:
-            state[_FITTED_MS] = now
-            return False
-        is_explained = self._key_bytes() + self._process_bytes() > container.STATED.size
-        return is_explained or now - state[_FITTED_MS] >= ABOVE_LIMIT_MS
+        is_futile = is_above and reading.free + sum(size for size, _ in self._sizes(_HELD)) < 0
+        if (
+            not is_above
+            or is_futile == state[_RUNS_ABOVE]
+            or now - state[_CONFIRMED_MS] >= ABOVE_LIMIT_MS
+            or (is_futile and self._key_bytes() + self._process_bytes() > container.STATED.size)
+        ):
+            state[_CONFIRMED_MS] = now
+            return is_futile
+        return not is_futile
 
     def _process_bytes(self) -> int:
         return footprint.process_bytes(len(self._vitals.running()) - 1)

@@ -205,3 +205,13 @@ def test_a_server_that_ran_above_its_memory_limit_is_still_protected(server, cha
     server.real_free = (10 if change == "the cgroup fills" else 1000) * MB
     server.leave(10 if change == "it fits again" else -130)
     assert server.claim(WORKER, Holder.CLIENTS) == (20 * MB, False)
+
+
+@pytest.mark.parametrize(("lasts_ms", "is_dropped"), [(999, False), (1000, True)])
+def test_an_excess_that_a_holder_reports_late_still_leads_to_a_drop(server, lasts_ms, is_dropped):
+    server.keys = 420 * MB
+    server.leave(-30)
+    server.report(WORKER, Holder.CLIENTS, 40)
+    server.now_ms += lasts_ms
+    server.leave(-30)
+    assert bool(server.claim(WORKER, Holder.CLIENTS)) == is_dropped
