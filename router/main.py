@@ -28,7 +28,7 @@ from actors.system.descriptors import (
     router_descriptors,
 )
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
-from actors.system.process import disable_huge_pages
+from actors.system.process import disable_huge_pages, use_one_arena
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
 from persistence.files.mode_file import Mode
@@ -125,6 +125,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
 
     `load` imports the server's code, and returns its entry points and command table.
     """
+    use_one_arena()
     try:
         handler = log.set_up(config["logfile"])
     except OSError as error:

@@ -23,6 +23,10 @@ cdef extern from "<signal.h>" nogil:
     int raise_signal "raise"(int number)
     const int SA_ONSTACK
 
+cdef extern from "<malloc.h>" nogil:
+    int mallopt(int option, int value)
+    const int M_ARENA_MAX
+
 cdef extern from "<string.h>" nogil:
     char *strdup(const char *text)
 
@@ -63,6 +67,15 @@ def disable_huge_pages() -> bool:
     """Turn transparent huge pages off for this process and its future children, if possible."""
     cdef unsigned long none = 0
     return prctl(PR_SET_THP_DISABLE, <unsigned long>1, none, none, none) == 0
+
+
+def use_one_arena() -> None:
+    """Make all threads of this process and its future children allocate from the main heap.
+
+    malloc_trim does not return the top of any other arena, such as the one in which libzmq's
+    thread would receive large replies. Call this before the first thread starts.
+    """
+    mallopt(M_ARENA_MAX, 1)
 
 
 def set_name(bytes name):
