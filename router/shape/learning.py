@@ -32,7 +32,7 @@ from protocol.settings.key_groups import (
     shared_segments,
 )
 from router.shape.key_names import fixed_part
-from router.shape.traffic import Kind, Sample
+from router.shape.traffic import Sample
 
 SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
 BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")
@@ -82,7 +82,7 @@ def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
     counts = Counter(
         frozenset(request.keys)
         for request in sample.requests
-        if request.kind is Kind.DEPENDENT and len(request.keys) > 1 and not request.everywhere
+        if request.needs_one_shard and not request.everywhere
     )
     stride = max(len(counts) // REQUESTS_MAX, sum(map(len, counts)) // KEYS_MAX) + 1
     spread = list(counts.items())[::stride]
@@ -186,7 +186,7 @@ def _gathers_load(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
         work_us = request.microseconds * request.weight
         total_us += work_us
         keys = [key for key in request.keys if key.startswith(prefixes)]
-        if request.kind is not Kind.DEPENDENT or len(request.keys) == 1:
+        if not request.needs_one_shard:
             for key in keys:
                 slots[groups.hashed_part(key)][key] += work_us / len(request.keys)
         elif keys:
@@ -198,7 +198,7 @@ def _gathers_load(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
 
 def needs_weighing(sample: Sample, groups: KeyGroups) -> bool:
     """Return whether the sample's `weighed` keys, which are costly to draw, could matter."""
-    may_teach = any(one.kind is Kind.DEPENDENT and len(one.keys) > 1 for one in sample.requests)
+    may_teach = any(one.needs_one_shard for one in sample.requests)
     return sample.data_bytes > SMALL_BYTES and (may_teach or bool(groups.learned))
 
 

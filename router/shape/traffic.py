@@ -36,6 +36,13 @@ class Request(NamedTuple):
     """Whether the request may need any shard, as DBSIZE does."""
     is_unroutable: bool = False
     """Whether it is a script without KEYS, whose keys no worker can predict from its arguments."""
+    is_watched: bool = False
+    """Whether it is a block after WATCH, which waits for every shard's verdict on the keys."""
+
+    @property
+    def needs_one_shard(self) -> bool:
+        """Whether it has several keys, and is much cheaper if they are on the same shard."""
+        return (self.kind is Kind.DEPENDENT or self.is_watched) and len(self.keys) > 1
 
 
 @dataclass(frozen=True, slots=True)

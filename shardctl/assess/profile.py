@@ -51,7 +51,9 @@ class Draft:
     """A sampled request that is being assembled from its MONITOR lines."""
 
     is_exec: bool = False
+    is_watched: bool = False
     commands: dict[str, Command] = field(default_factory=dict)
+    wide: dict[str, Command] = field(default_factory=dict)  # those that had several keys
     keys: dict[bytes, None] = field(default_factory=dict)
     count: int = 0
     microseconds: float = REQUEST_US
@@ -66,6 +68,8 @@ class Draft:
         self.use(keys)
         if any(spec.first == 0 for spec in command.keys):  # patterns name keys, as in SORT
             self.has_patterns |= any(b"*" in word for word in arguments[2:])
+        if len(keys) > 1 or self.has_patterns:
+            self.wide[command.name] = command
 
     def use(self, keys: list[bytes]) -> None:
         for key in keys:
@@ -75,8 +79,9 @@ class Draft:
     def request(self, weight: int) -> Request:
         used = self.commands.values()
         everywhere = self.has_patterns or needs_every_shard(used)
-        kind = kind_of(used, is_exec=self.is_exec)
-        return Request(kind, tuple(self.keys), self.count, self.microseconds, weight, everywhere)
+        kind = kind_of(used, self.wide.values(), is_exec=self.is_exec)
+        request = Request(kind, tuple(self.keys), self.count, self.microseconds, weight, everywhere)
+        return request._replace(is_watched=self.is_watched)
 
 
 class Reservoir:
@@ -241,7 +246,7 @@ class Profile:
     def _open_block(self, client: Client) -> None:
         client.block = self._compound.admit()
         if client.block is not None:
-            client.block.is_exec = True
+            client.block.is_exec, client.block.is_watched = True, bool(client.watched)
             client.block.use(client.watched)
         client.watched = []
 

@@ -8,7 +8,8 @@ Contract
 1. `begin` starts a burst. The runner then shows each command to `note`, until that returns
    BURST_OVER, which only happens between two requests.
 2. After WANTS_KEYS, the runner passes the command's keys to `add_key`.
-3. `take` returns the completed requests. Beyond REQUESTS_MAX, bursts end at once.
+3. Just before an EXEC with watches runs, its keys are put in `watched` if `is_recording`.
+4. `take` returns the completed requests. Beyond REQUESTS_MAX, bursts end at once.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -32,7 +33,11 @@ cdef class RequestSampler:
     cdef uint32_t until_simple          # simple requests until the next one is recorded
     # The request that is being recorded
     cdef dict keys                      # as an ordered set; None: there is no such request
-    cdef dict ids                       # of its commands, likewise
+    cdef dict ids                       # of its commands -> whether one of them had several keys
+    cdef object latest_id               # of its latest command
+    cdef uint32_t latest_keys
+    cdef bint is_watched
+    cdef list watched                   # the keys that the next request watches; else None
     cdef list arguments                 # if it is a script without KEYS; else None
     cdef uint32_t weight
     cdef uint32_t commands
@@ -45,4 +50,5 @@ cdef class RequestSampler:
     cdef int note(self, const CommandSpec *spec, const Argv *argv, bint nested, bint in_exec,
                   const uint64_t *clock) except -1
     cdef int add_key(self, const Arg *key) except -1
+    cdef bint is_recording(self) noexcept
     cdef int finish(self) except -1

@@ -44,6 +44,7 @@ cdef class RequestSampler:
         """Start a burst."""
         self.commands_left = BURST_COMMANDS
         self.compound_left = BURST_COMPOUND
+        self.watched = None
 
     def skip(self, uint32_t requests):
         """Let this many requests pass before the current burst records any."""
@@ -52,8 +53,8 @@ cdef class RequestSampler:
     def take(self):
         """Return the new requests.
 
-        Each is (command IDs, is an EXEC, commands, microseconds, weight, keys, and the arguments
-        of a script without KEYS or None).
+        Each is (command IDs, those that had several keys, is an EXEC, follows WATCH, commands,
+        microseconds, weight, keys, and the arguments of a script without KEYS or None).
         """
         requests, self.requests = self.requests, []
         return requests
@@ -61,6 +62,7 @@ cdef class RequestSampler:
     cdef int note(self, const CommandSpec *spec, const Argv *argv, bint nested, bint in_exec,
                   const uint64_t *clock) except -1:
         cdef uint32_t i
+        watched, self.watched = self.watched, None
         if spec.flags & FLAG_INTERNAL or (nested and self.keys is None):
             return SKIPPED
         if not nested:
@@ -91,26 +93,37 @@ cdef class RequestSampler:
                         return SKIPPED
                     self.weight = self.until_simple = STRIDE
                 self.keys, self.ids = {}, {}
+                self.is_watched = watched is not None
+                for key in (watched or ())[:KEYS_MAX]:
+                    self.keys[key[:KEY_BYTES_MAX]] = None
                 self.arguments = None if in_exec else keyless_call(spec, argv)
                 self.commands = self.ticks = 0
             self.exec_next = argv.raw + argv.raw_length if in_exec else NULL
             self.clock, self.clock_before = clock, clock[0]
         self.commands += 1
-        self.ids[spec.id] = None
+        self.latest_id, self.latest_keys = spec.id, 0
+        self.ids.setdefault(self.latest_id, False)
         if spec.incomplete:     # a pattern, as of SORT GET, stands for the keys that it matches
             for i in range(2, argv.argc):
                 if argv.args[i].length > 1 and memchr(argv.args[i].data, c"*", argv.args[i].length):
                     self.add_key(&argv.args[i])
-        return WANTS_KEYS if len(self.keys) < KEYS_MAX else SKIPPED
+        return WANTS_KEYS if len(self.keys) < KEYS_MAX or not has_one_key(spec) else SKIPPED
 
     cdef int add_key(self, const Arg *key) except -1:
+        self.latest_keys += 1
+        if self.latest_keys == 2:
+            self.ids[self.latest_id] = True
         if len(self.keys) < KEYS_MAX:
             self.keys[key.data[:min(key.length, <size_t>KEY_BYTES_MAX)]] = None
         return 0
 
+    cdef bint is_recording(self) noexcept:
+        return self.commands_left and self.compound_left
+
     cdef int finish(self) except -1:
         self.requests.append((
-            list(self.ids), self.exec_next != NULL, self.commands, self.ticks * self.us_per_tick,
+            list(self.ids), [id for id, is_wide in self.ids.items() if is_wide],
+            self.exec_next != NULL, self.is_watched, self.commands, self.ticks * self.us_per_tick,
             self.weight, list(self.keys), self.arguments,
         ))
         self.keys = self.ids = None

@@ -149,13 +149,29 @@ def split_beside(server, requests):
     return done, rules_of(server) != before
 
 
-def test_blocks_of_independent_commands_teach_nothing(own_server):
+@pytest.mark.parametrize("last", [("GET", "banner"), ("PFCOUNT", "visitors")])
+def test_blocks_of_independent_commands_teach_nothing(own_server, last):
     def requests(random):
         reads = [("HGETALL", f"product:{random.randrange(1000)}") for _ in range(29)]
-        return [*reads[10:], ("MULTI",), *reads[:10], ("EXEC",)]
+        return [*reads[10:], ("MULTI",), *reads[:10], last, ("EXEC",)]
 
     done, has_learned = split_beside(own_server(shards=1, workers=1), requests)
     assert (has_learned, done.stderr) == (False, "")
+
+
+def test_blocks_after_watch_teach_a_rule(own_server):
+    def requests(random):
+        account = f"account:{random.randrange(500)}"
+        return [
+            ("WATCH", f"{account}:balance"),
+            ("MULTI",),
+            ("INCR", f"{account}:moves"),
+            ("EXEC",),
+        ]
+
+    done, _ = split_beside(own_server(shards=1, workers=1), requests)
+    assert "key-group account: 2  (learned)" in done.stdout
+    assert done.stderr == ""
 
 
 def test_a_few_large_values_among_many_small_keys_do_not_share_a_slot(own_server):

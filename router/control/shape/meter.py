@@ -156,20 +156,21 @@ class Meter:
         """
         forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
         counts = Counter((tuple(ids), *keys[:1]) for ids, *_, keys, _ in sampled)
-        for ids, is_exec, commands, *rest in sampled:
+        for ids, wide, is_exec, is_watched, commands, *rest in sampled:
             key = tuple(rest[2][:1])
             frequent = key if counts[tuple(ids), *key] >= SAMPLES_MIN else ()
-            forms[tuple(ids), is_exec, commands, frequent].append(rest)
+            forms[tuple(ids), tuple(wide), is_exec, is_watched, commands, frequent].append(rest)
         unroutable = _unroutable_scripts((call, keys) for *_, keys, call in sampled)
         requests: list[Request] = []
-        for (ids, is_exec, commands, _), alike in forms.items():
+        for (ids, wide, is_exec, is_watched, commands, _), alike in forms.items():
             used = [self._table.by_id[id] for id in ids]
-            kind, everywhere = kind_of(used, is_exec=is_exec), needs_every_shard(used)
+            kind = kind_of(used, [self._table.by_id[id] for id in wide], is_exec=is_exec)
+            everywhere = needs_every_shard(used)
             median_us = sorted(us for us, *_ in alike)[len(alike) // 2]
             microseconds = median_us + self._overhead_us * commands
             appends = any(F.LINKED | F.DENYOOM in command.flags for command in used)
             for _, weight, keys, call in alike:
-                traits = everywhere, bool(call) and call[1] in unroutable
+                traits = everywhere, bool(call) and call[1] in unroutable, is_watched
                 request = Request(kind, tuple(keys), commands, microseconds, weight, *traits)
                 requests.append(_with_links(request) if appends else request)
         return requests

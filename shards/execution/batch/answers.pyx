@@ -45,6 +45,7 @@ from shards.execution.call.serving cimport Answerer, Serving, has_notes
 from shards.execution.state.tracking cimport Told, Tracking, TrackingTable, note_all
 from shards.execution.state.waiting cimport Transaction, headers_of, label_of
 from shards.execution.state.watches cimport Watches
+from shards.inspect.request_sampler cimport RequestSampler
 from shards.keyspace.keyspace cimport Blob, Key, blob_release
 from shards.lane.channels cimport Member
 from shards.lane.effects cimport effects_begin, effects_end
@@ -609,6 +610,13 @@ cdef int evict_for_exec(Runner runner, const RunHeader *run) except -1:
     return 0
 
 
+cdef int sample_watches(Answers answers, uint64_t client_id) except -1:
+    cdef RequestSampler sampler = answers.runner.context.settings.request_sampler
+    if sampler is not None and sampler.is_recording():
+        sampler.watched = answers.watches.keys_of(client_id)
+    return 0
+
+
 cdef bint aborts_exec(Answers answers, const RunHeader *run, const char *raw) except -1:
     """End an EXEC's watches. True: it was refused or a watched key changed, and is answered."""
     cdef size_t start = answers.out.used
@@ -621,6 +629,8 @@ cdef bint aborts_exec(Answers answers, const RunHeader *run, const char *raw) ex
     if error is None and is_large_exec(run):
         error = reserve_disk_space(answers.runner, run)
     if run.watches:
+        if error is None and not changed and run.commands:
+            sample_watches(answers, run.client_id)
         answers.watches.unwatch(run.client_id)
     if error is not None:
         reply_error(&answers.out, error, len(error))

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from protocol.declaration import has_several
 from protocol.settings.key_groups import NO_GROUPS, Rule
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.forecast import Forecast
@@ -40,8 +41,14 @@ def split(machine, load, traffic, may_learn=True):
 )
 def test_requests_are_classified_by_their_declarations(names, is_exec, kind):
     commands = [TABLE[name] for name in names.split()]
-    assert kind_of(commands, is_exec=is_exec) is kind
+    wide = [command for command in commands if has_several(command.keys)]
+    assert kind_of(commands, wide, is_exec=is_exec) is kind
     assert needs_every_shard(commands) == (names == "DBSIZE")
+
+
+@pytest.mark.parametrize("name", ["PFCOUNT", "SINTER", "XREAD", "SORT"])
+def test_a_command_that_was_given_one_key_depends_on_no_other_shard(name):
+    assert kind_of([TABLE["GET"], TABLE[name]], [], is_exec=True) is Kind.EXEC
 
 
 def test_a_forecast_counts_what_would_span_shards():

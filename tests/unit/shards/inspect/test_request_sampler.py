@@ -34,7 +34,7 @@ class Sampled(Shard):
         self.parts()
         return [
             (" ".join(TABLE.table.by_id[id].name for id in ids), is_exec, count, weight, keys)
-            for ids, is_exec, count, _, weight, keys, _ in self.sampler.take()
+            for ids, _, is_exec, _, count, _, weight, keys, _ in self.sampler.take()
         ]
 
 
@@ -59,6 +59,16 @@ def test_consecutive_blocks_of_one_client_stay_apart():
         ("MGET", False, 1, 1, [b"e", b"f"]),
         ("RENAME", False, 1, 1, [b"a", b"g"]),
     ]
+
+
+def test_commands_that_had_several_keys_are_marked():
+    shard = Sampled()
+    filler = ["MGET", *map(str, range(40))]
+    block = [["PFCOUNT", "a"], ["SORT", "b", "GET", "o:*"], filler, ["SINTER", "c", "d"]]
+    shard.send(run(block, flags=RUN_ATOMIC), run([["GET", "end"]]))
+    shard.parts()
+    ((_, wide, *_),) = shard.sampler.take()
+    assert [TABLE.table.by_id[id].name for id in wide] == ["SORT", "MGET", "SINTER"]
 
 
 def test_a_sort_pattern_stands_for_its_keys():
@@ -111,7 +121,7 @@ def test_resetting_the_stats_does_not_wrap_a_time():
     shard.runner.reset_statistics()
     shard.send(run([["GET", "end"]]))
     shard.parts()
-    assert [request[3] for request in shard.sampler.take()] == [0]
+    assert [request[5] for request in shard.sampler.take()] == [0]
 
 
 def test_stored_keys_come_from_all_databases_and_expire_nothing():
