@@ -26,6 +26,7 @@ from actors.system.disk_queue import DATA_DISK
 from actors.system.disk_space import free_bytes
 from protocol.knobs import knob
 from router.config import Config
+from router.config.auto_memory import is_automatic
 from router.control.durability.aof.location import AofLocation
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Scheduler
@@ -236,6 +237,8 @@ class Limits:
             return f": it is too low for {count} shards, even after a restart"
         if self._used + growth > advised * (1 + needs.TOLERANCE):
             restart = f"reduce used_memory to {(advised - growth) >> 20} MB, then {restart}"
+        if is_automatic(self._config):  # a number would stop it from following the limit
+            return f", or {restart}"
         return f", or {restart} and 'maxmemory {advised >> 20}mb'"
 
     def _disk_needed(self, moved: int, count: int) -> tuple[int, str]:

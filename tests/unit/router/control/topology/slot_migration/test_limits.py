@@ -105,6 +105,13 @@ def test_the_advised_restart_fits(rig, monkeypatch, limit_mb, index_mb, ending):
     assert rig.assess(range(128), 2, 3).refusal.endswith(ending)
 
 
+def test_the_advised_restart_leaves_an_automatic_maxmemory_alone(rig, monkeypatch):
+    monkeypatch.setattr(limits, "memory_bytes", lambda: 1261 * MB)
+    rig.sizes, rig.spare, rig.config.values["maxmemory-auto"] = [HASHES] * 1024, MB, True
+    refusal = rig.assess(range(128), 2, 3).refusal
+    assert refusal.endswith("800 MB, then save and restart the server with 'shards 3'")
+
+
 def test_empty_slots_join_a_batch_up_to_the_next_obstacle(rig):
     rig.sizes = [()] * 1024
     rig.sizes[100] = SlotSize(20 * MB, element=20 * MB)
