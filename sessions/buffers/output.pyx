@@ -8,6 +8,7 @@ from protocol.native cimport out_of_memory
 
 cdef enum:
     POOL_BUFFERS_MAX = 16
+    MEASURED_BLOCKS_MAX = 32    # lagging subscribers can have millions between them
 
 cdef Buffer pool[POOL_BUFFERS_MAX]      # empty, larger than OUTPUT_KEEP_BYTES, at most CHUNK_BYTES
 cdef int pool_size = 0
@@ -110,13 +111,22 @@ cdef void output_append_shared(Output *output, Shared *shared) noexcept nogil:
 
 
 cdef size_t output_share(const Output *output) noexcept nogil:
-    cdef size_t total = output.tail.used
+    cdef size_t share = 0, size = 0, rest
     cdef const Block *block = output.first
-    while block != NULL:
-        total += sizeof(Block) + (
+    cdef int count = 0
+    while block != NULL and count < MEASURED_BLOCKS_MAX:
+        share += sizeof(Block) + (
             block.size // shared_of(block).users if block.release == release_shared else block.size)
+        size += block.size
         block = block.next
-    return total
+        count += 1
+    if block == NULL:
+        return share + output.tail.used
+    # The rest is taken to be shared like those blocks, unless it ends in a large one of its own.
+    rest = output_bytes(<Output *>output) + output.sent - output.tail.used - size
+    if share < size and (output.last.release == release_shared or output.last.size < CHUNK_BYTES):
+        rest = <size_t>(<double>rest * share / size)
+    return share + rest + output.tail.used
 
 
 def pool_bytes() -> int:

@@ -26,7 +26,7 @@ cdef size_t request_bytes(Session session) noexcept:
 
 
 cdef size_t buffer_bytes(Session session) noexcept:
-    """With its share of the messages that other clients wait for too. O(ring + blocks)"""
+    """With its share of the messages that other clients wait for too. O(ring)"""
     cdef size_t total = request_bytes(session) + output_share(&session.output)
     cdef const Pending *pending
     cdef uint32_t i
@@ -57,7 +57,7 @@ def list_holders(Dispatcher dispatcher not None, size_t bytes_min):
     """Return (session, bytes, progress) for the evictable clients that hold at least that much.
 
     `progress` is a number that changes as long as the client reads or sends, or None while it is
-    waiting for the server. O(clients + blocks)
+    waiting for the server. O(clients)
     """
     cdef Session session
     cdef size_t size
@@ -73,7 +73,7 @@ def list_holders(Dispatcher dispatcher not None, size_t bytes_min):
 
 
 def unread_bytes(Session session not None):
-    """Return its replies that are ready or have begun to arrive. O(ring + blocks)"""
+    """Return its replies that are ready or have begun to arrive. O(ring)"""
     return buffer_bytes(session) - request_bytes(session)
 
 

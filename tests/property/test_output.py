@@ -103,3 +103,16 @@ def test_a_shared_message_counts_once_among_those_who_still_need_it() -> None:
     for probe in probes[1:]:
         probe.consume(len(probe.peek(1_000_000)))
     assert probes[0].share == pytest.approx(1_000_000, rel=0.01)
+
+
+@pytest.mark.parametrize("messages", [32, 33, 2000])
+def test_a_long_backlog_of_shared_messages_counts_about_once(messages) -> None:
+    probes = [Probe() for _ in range(10)]
+    for _ in range(messages):
+        publish(probes, bytes(20_000))
+    assert sum(probe.share for probe in probes) == pytest.approx(messages * 20_000, rel=0.1)
+    probes[0].append(bytes(100 * CHUNK))
+    assert probes[0].share > 100 * CHUNK
+    for probe in probes[:-1]:
+        probe.clear()
+    assert probes[-1].share == pytest.approx(messages * 20_000, rel=0.01)
