@@ -35,16 +35,19 @@ class BuildLimit:
         answered queries is not `is_new`, and may use the headroom.
         """
         needed = self._limit.maximum * HEADROOM_SHARE if is_new else 0
-        return (not is_rebuild and self.lacks(needed)) or self._fills_container(size)
+        return (not is_rebuild and self.lacks(needed)) or self._fills_container(size, is_rebuild)
 
     def lacks(self, room: float) -> bool:
         """Whether maxmemory leaves less than `room` bytes, and nothing can be evicted."""
         limit = self._limit
         return bool(limit.maximum and limit.room() < room and not limit.can_evict)
 
-    def _fills_container(self, size: int) -> bool:
-        """A build that goes on would keep clients refused, so it ranks with the stalled holders."""
-        level = PRESSURE.report(Holder.INDEX_BUILDS, size, stalled=size)
+    def _fills_container(self, size: int, is_rebuild: bool) -> bool:
+        """A first build that goes on would keep clients refused, so it ranks as a stalled holder.
+
+        A rebuild only takes back what the index had, perhaps on a server that was refusing writes.
+        """
+        level = PRESSURE.report(Holder.INDEX_BUILDS, size, stalled=0 if is_rebuild else size)
         if PRESSURE.claim_drop(Holder.INDEX_BUILDS, UPCOMING_BYTES) or level == Level.DROP:
             self._dropped = size
         elif size < self._dropped or PRESSURE.room_until(Level.REFUSE) > UPCOMING_BYTES:
