@@ -54,8 +54,8 @@ PENDING: Final = b"PENDING"
 BUILT: Final = b"BUILT"
 """The subcommand that gives how many of an index's fields have ever been complete, or `all`."""
 INDEX_STOPPED: Final = (
-    b"OOM The index is incomplete, because its build ran out of memory. Raise maxmemory, or drop "
-    b"the index and create a smaller one"
+    b"OOM The index is incomplete, because its build ran out of memory. Raise maxmemory or "
+    b"free memory, or drop the index and create a smaller one"
 )
 BUILD_MASK_BITS: Final = 2048  # as in actors/ipc/page
 ANY_FIELD: Final = b"\0*"
