@@ -269,11 +269,15 @@ cdef class Session(ClientPushes):
         return 0
 
     cdef bint reads_on(self) noexcept:
-        """Whether to keep reading: not after EOF, nor too far ahead of a waiting session."""
+        """Whether to keep reading: not after EOF, nor too far ahead of a waiting session.
+
+        A blocked client's EOF must be seen even while memory is short, or it takes an element.
+        """
         return not self.input_ended and not (
             self.state & STATE_WAITS and not self.state & STATE_UNREAD
             and input_size(&self.input) > <size_t>(
-                <int>SHORT_INPUT_BYTES_MAX if is_short(self.rules)
+                <int>SHORT_INPUT_BYTES_MAX
+                if is_short(self.rules) and not self.state & STATE_BLOCKED
                 else <int>CONGESTED_INPUT_BYTES_MAX if self.state & STATE_SHARD_FULL
                 else <int>WAITING_INPUT_BYTES_MAX)
         )

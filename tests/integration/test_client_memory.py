@@ -218,3 +218,20 @@ def test_writers_wait_in_their_sockets_for_a_slow_shard(own_server: Start) -> No
             replies = pool.map(write, clients)
             time.sleep(1)
         assert list(replies) == [[OK] * count] * len(clients)
+
+
+@without_asan
+def test_a_blocked_client_that_closes_behind_a_pipeline_takes_no_job(own_server: Start) -> None:
+    server = own_server(shards=1, workers=1)
+    assert call(server, "CONFIG", "SET", "memory-limit", pss_bytes(server.pid) + 28 * MIB) == OK
+    until(lambda: int(info(server, "memory")["mem_pressure_level"]) >= 2)
+    with contextlib.ExitStack() as stack:
+        for _ in range(2):
+            client = stack.enter_context(server.client())
+            client.send(encode("BLPOP", "jobs", 0) + encode("GET", bytes(1000)) * 600)
+        until(lambda: info(server, "clients")["blocked_clients"] == "2")
+    until(lambda: info(server, "clients")["blocked_clients"] == "0")
+    assert call(server, "CONFIG", "SET", "memory-limit", "1gb") == OK
+    until(lambda: info(server, "memory")["mem_pressure"] == "ample")
+    assert call(server, "RPUSH", "jobs", "job") == b":1\r\n"
+    assert call(server, "LLEN", "jobs") == b":1\r\n"
