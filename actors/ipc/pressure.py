@@ -59,6 +59,8 @@ THRESHOLDS: Final = (7.5, 5.0, 3.0, 1.5)
 """The free memory below which each level from GIVE_BACK on begins, in units."""
 HYSTERESIS: Final = 0.5
 """A level ends when this many units more are free."""
+REUSE_THRESHOLD: Final = 2.0
+"""Refusal begins only here once the keys have shrunk, because new ones may fit in their gaps."""
 UNIT_BYTES_MIN: Final = 3 << 20
 UNIT_BYTES_MAX: Final = 32 << 20
 """A unit is the reserve, within these bounds: it must cover the growth between two readings."""
@@ -103,8 +105,9 @@ ABOVE_LIMIT_MS: Final = 1000
     _CONFIRMED_MS,
     _BINDING_FREE,
     _DROP_LEVEL,
+    _FULL_KEYS,
     _FIELDS,
-) = range(21)
+) = range(22)
 _HELD, _STALLED, _DROPPABLE, _REPORTED_MS, _REPORT_FIELDS = range(5)
 
 
@@ -253,7 +256,8 @@ class Pressure:
         own = _level_of(reading.own_free, unit, Level.REFUSE * state[_REFUSING])
         state[_FREE], state[_LIMIT], state[_UNIT] = reading.free, reading.limit, unit
         state[_READ_LEVEL], state[_KEYS_EXCEED] = measured, keys_exceed
-        state[_LEVEL], state[_REFUSING] = level, min(level, own) >= Level.REFUSE
+        may_reuse = self._may_reuse(level, reading.own_free, unit)
+        state[_LEVEL], state[_REFUSING] = level, min(level, own) >= Level.REFUSE and not may_reuse
         state[_PEAK_LEVEL] = max(state[_PEAK_LEVEL], level)
         state[_RUNS_ABOVE] = runs_above = keys_exceed or self._runs_above_limit(reading)
         state[_BINDING_FREE] = free = reading.real_free if runs_above else reading.free
@@ -264,6 +268,12 @@ class Pressure:
         cost_ms = (time.thread_time() - started) * 1000
         state[_DUE_MS] = self._vitals.clock() + int(max(wait_ms, cost_ms / READING_SHARE_MAX))
         return level
+
+    def _may_reuse(self, level: int, free: int, unit: int) -> bool:
+        """Whether deleted keys have left gaps that the kernel cannot take back, but writes can."""
+        state, keys = self.state, self._key_bytes()
+        state[_FULL_KEYS] = max(state[_FULL_KEYS], keys) if level >= Level.HOLD_BACK else 0
+        return keys <= state[_FULL_KEYS] - unit and free >= REUSE_THRESHOLD * unit
 
     def _runs_above_limit(self, reading: container.Reading) -> bool:
         """Whether no drop could bring the server back under `memory-limit`.

@@ -195,3 +195,19 @@ def test_the_garbage_of_a_finished_script_does_not_keep_memory_short(own_server,
         assert client.call("EVAL", script, len(keys), *keys) == b":400\r\n"
         assert int(info(server, "memory")["used_memory_lua"]) < 8 << 20
         until(lambda: memory.current_bytes() < before + (20 << 20))
+
+
+def test_writes_resume_in_the_gaps_of_a_large_hash(own_server):
+    server, value = start(own_server, shards=1), bytes(400)
+
+    def add(client, fields):
+        return client.call("HSET", "h", *(word for field in fields for word in (field, value)))
+
+    with server.client() as client, MemoryPeak(server.pid) as memory:
+        count = next(n for n in range(0, LIMIT, 500) if add(client, range(n, n + 500)) == REFUSED)
+        for first in range(0, count, 500):
+            assert client.call("HDEL", "h", *range(first, first + 500, 2)) == b":250\r\n"
+        until(lambda: client.call("SET", "a", 1) == OK)
+        for first in range(0, count // 2, 500):
+            assert add(client, range(first, first + 500, 2)) == b":250\r\n"
+        assert memory.peak_bytes() < LIMIT

@@ -215,3 +215,26 @@ def test_an_excess_that_a_holder_reports_late_still_leads_to_a_drop(server, last
     server.now_ms += lasts_ms
     server.leave(-30)
     assert bool(server.claim(WORKER, Holder.CLIENTS)) == is_dropped
+
+
+@pytest.mark.parametrize(
+    ("keys_mb", "free_mb", "is_refusing"),
+    [(391, 29, True), (390, 29, False), (200, 20, False), (200, 19, True)],
+)
+def test_writes_may_fill_the_gaps_of_deleted_keys(server, keys_mb, free_mb, is_refusing):
+    server.keys = 400 * MB
+    server.leave(29)
+    assert server.board.is_refusing
+    server.keys = keys_mb * MB
+    server.leave(40)
+    server.leave(free_mb)
+    assert server.board.is_refusing == is_refusing
+
+
+def test_gaps_are_forgotten_once_their_memory_has_returned(server):
+    server.keys = 400 * MB
+    server.leave(29)
+    server.keys = 200 * MB
+    server.leave(229)
+    server.leave(29)
+    assert server.board.is_refusing
