@@ -44,7 +44,10 @@ STALLED_LEAD_SHARE: Final = 8
 STALLED_LEAD_BYTES_MAX: Final = 32 << 20
 TRIM_SECONDS: Final = 10.0
 URGENT_TRIM_SECONDS: Final = 0.05
-"""How long a worker keeps the free pages after heavy traffic, normally and under pressure."""
+"""How long a worker keeps free pages: normally, and after heavy traffic under pressure.
+
+An idle worker trims too, because a closed client's block is freed only with its last reference.
+"""
 
 logger = logging.getLogger("shardis")
 
@@ -145,11 +148,12 @@ class ClientMemory:
         step = STEP_BYTES // 2 if level >= Level.HOLD_BACK else UNMEASURED_GROWTH_BYTES_MAX
         if held - self._least_held > max(step, room // 4):
             level, self._least_held = PRESSURE.read(), held
-        if self.trims and (self._has_grown or before.keys() - sizes.keys()):
-            self._has_grown = True
-            wait = URGENT_TRIM_SECONDS if level >= Level.GIVE_BACK else TRIM_SECONDS
-            if now - self._trimmed_at >= wait or level == Level.DROP:
-                self._trim(now)
+        self._has_grown |= bool(before.keys() - sizes.keys())
+        wait = TRIM_SECONDS
+        if self._has_grown and level >= Level.GIVE_BACK:
+            wait = 0 if level == Level.DROP else URGENT_TRIM_SECONDS
+        if self.trims and now - self._trimmed_at >= wait:
+            self._trim(now)
         # A large stalled client goes a little early, before its growth has others' writes refused.
         lead = min(sum(stalled.values()) // STALLED_LEAD_SHARE, STALLED_LEAD_BYTES_MAX)
         if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS, lead)):
