@@ -19,7 +19,7 @@ from protocol.settings.key_groups import KeyGroups
 from router.shape.forecast import Forecast
 from router.shape.learning import learn_groups, prune_groups
 from router.shape.load import Load, Machine
-from router.shape.traffic import Kind, Request, Sample
+from router.shape.traffic import Kind, Sample
 
 SATURATED_PERCENT: Final = knob("shape-saturated-percent", 70, lowest=1)
 """A shard that uses this much of a CPU is near its limit."""
@@ -125,14 +125,10 @@ def split_warning(sample: Sample, groups: KeyGroups, shards: int) -> str:
 
 def _is_gathered(sample: Sample, groups: KeyGroups) -> bool:
     """Return whether learned rules put nearly all work in one slot, even what needs no rule."""
-    plain = Sample([one for one in sample.requests if not _is_tied(one)])
+    plain = Sample([one for one in sample.requests if not one.is_interdependent])
     return bool(groups.learned) and all(
         Forecast(one, groups).hottest_share * SPEEDUP_MIN >= 1 for one in (sample, plain)
     )
-
-
-def _is_tied(request: Request) -> bool:
-    return request.kind is Kind.DEPENDENT or request.is_watched
 
 
 def _is_unroutable(forecast: Forecast) -> bool:

@@ -40,9 +40,14 @@ class Request(NamedTuple):
     """Whether it is a block after WATCH, which waits for every shard's verdict on the keys."""
 
     @property
+    def is_interdependent(self) -> bool:
+        """Whether its shards would have to wait for each other, if it had several."""
+        return self.kind is Kind.DEPENDENT or self.is_watched
+
+    @property
     def needs_one_shard(self) -> bool:
         """Whether it has several keys, and is much cheaper if they are on the same shard."""
-        return (self.kind is Kind.DEPENDENT or self.is_watched) and len(self.keys) > 1
+        return self.is_interdependent and len(self.keys) > 1
 
 
 @dataclass(frozen=True, slots=True)
