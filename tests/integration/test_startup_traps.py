@@ -1,4 +1,4 @@
-"""A start destroys no snapshot, and a rewritten config file still loads."""
+"""A start destroys no snapshot or AOF, and a rewritten config file still loads."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from tests.sentinel.fleet import Fleet
 from tests.support.backups import run
+from tests.support.patience import until
 
 
 @pytest.fixture
@@ -45,6 +46,49 @@ def test_a_snapshot_that_appendonly_skips_is_kept_and_loads_as_the_log_says(flee
         run(*shlex.split(command)[1:])
     restart(fleet, server, "appendonly no")
     assert sorted(server.ask("KEYS *")) == [*"abc"]
+
+
+def skip_aof(fleet, server):
+    """Enable the AOF only at run time, write keys that no snapshot has, and restart."""
+    assert server.ask("SET a 1") == server.ask("SAVE") == "OK"
+    rewrite_aof(server, "CONFIG SET appendonly yes")
+    assert server.ask("MSET b 2 c 3 d 4") == "OK"
+    restart(fleet, server)
+    assert server.ask("KEYS *") == ["a"]
+
+
+def rewrite_aof(server, command):
+    server.ask(command)
+    done = "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0", "aof_rewrites:1"
+    until(lambda: all(field in server.ask("INFO persistence") for field in done))
+
+
+@pytest.mark.parametrize("command", ["CONFIG SET appendonly yes", "BGREWRITEAOF"])
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_skipped_aof_is_kept_and_loads_as_the_log_says(fleet, tmp_path, shards, command):
+    names = "appenddirname logs", "appendfilename mine.aof"
+    server = start(fleet, f"shards {shards}", f"dir {tmp_path}", "appendonly no", *names)
+    skip_aof(fleet, server)
+    restart(fleet, server)
+    (advice,) = set(re.findall("run `(.*)`", server.log(1000)))
+    assert server.ask("SAVE") == "OK"
+    restart(fleet, server)
+    rewrite_aof(server, command)
+    restart(fleet, server, "appendonly yes")
+    assert server.ask("KEYS *") == ["a"]
+    server.crash()
+    run(*shlex.split(advice)[1:])
+    restart(fleet, server)
+    assert sorted(server.ask("KEYS *")) == [*"abcd"]
+
+
+def test_loading_a_skipped_aof_deletes_its_copy(fleet, tmp_path):
+    server = start(fleet, "shards 2", f"dir {tmp_path}", "appendonly no")
+    skip_aof(fleet, server)
+    assert len([*tmp_path.glob("*skipped-aof*")]) == 1
+    restart(fleet, server, "appendonly yes")
+    assert (sorted(server.ask("KEYS *")), [*tmp_path.glob("*skipped-aof*")]) == ([*"abcd"], [])
+    assert "hard links" not in server.log(1000)
 
 
 def test_a_snapshot_with_the_same_data_as_the_aof_is_not_kept(fleet):

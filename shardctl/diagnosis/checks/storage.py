@@ -41,7 +41,8 @@ def unloaded(reading: Reading) -> Iterator[Finding]:
         yield wrong(
             f"The AOF in {directory} was not loaded: the server started with appendonly no.",
             "To load it instead of the current data, restart with --appendonly yes. Do not use "
-            "CONFIG SET for this: it overwrites the AOF. If the AOF is obsolete, delete it.",
+            "CONFIG SET for this: it overwrites the AOF, and leaves only its copy in "
+            "skipped-aof-*. If the AOF is obsolete, delete it and that copy.",
         )
 
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import glob
+import shlex
 import time
 from collections.abc import Mapping
 from dataclasses import replace
@@ -24,6 +25,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout, nesting
 from persistence.aof.recency import Newer, is_outdated, record_end, which_is_newer
 from persistence.aof.signpost import is_signpost
+from persistence.aof.skipped import drop_copy, keep_copy
 from persistence.aof.stored import AofName, stored_names
 from persistence.files import layout, replacement, slot_files, snapshot_set, superseded
 from persistence.files.mode_file import has_mode
@@ -43,6 +45,10 @@ AOF_NOT_LOADED: Final = (
     "The AOF in %s is restored or may be newer than the snapshot, but was not loaded because "
     "appendonly is no. To load it, restart with --appendonly yes. CONFIG SET appendonly yes "
     "overwrites it"
+)
+AOF_KEPT: Final = (
+    "A copy of that AOF is kept in %s. To load it once the original is overwritten, stop the "
+    "server, run `%s`, and start with --appendonly yes"
 )
 SHARED: Final = "Another server is using %s too. Give each its own directory"
 TAKE_BACK_SECONDS_MAX: Final = 3.0
@@ -229,6 +235,8 @@ class AofLocation:
             self._require_restored_name()
         self._find_unloaded()
         if self.is_loaded:
+            with contextlib.suppress(OSError):
+                drop_copy(Path(self._config["dir"]), self.path, self._name.folder)
             # An unfinished rewrite's marker would not match the AOF after new writes.
             log_layout.unmark_first_rewrite(self.path)
             slot_files.restore_logged_map(self.path)  # the map that the AOF was written with
@@ -290,6 +298,16 @@ class AofLocation:
             )
         elif is_wanted:
             logger.warning(AOF_NOT_LOADED, directory)
+            self._keep_skipped_aof(directory)
+
+    def _keep_skipped_aof(self, directory: Path) -> None:
+        try:
+            kept = keep_copy(directory, self.path, self._name.folder)
+        except OSError as error:  # the directory may be read-only on purpose
+            logger.warning("Cannot keep a copy of that AOF: %s", error)
+            return
+        words = ["shardctl", "restore", str(kept), str(directory), "--force"]
+        logger.warning(AOF_KEPT, kept, f"{shlex.join(words)} {self._name}")
 
     def _has_only_snapshot(self, directory: Path) -> bool:
         if self._has_logs(self.path) or (directory / self._config["appendfilename"]).exists():

@@ -1,0 +1,69 @@
+"""Keeps a copy of an AOF that a start has skipped, because any later rewrite would replace it.
+
+The copy, dir/skipped-aof-TIME, has the layout of a backup. Its files are hard links where possible,
+so it takes no space until the original is replaced.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import shutil
+import time
+from pathlib import Path
+from typing import Final
+
+from persistence.files.durable import link_or_copy, put_in_place, replace_file, sync_below
+from persistence.files.layout import shard_folders
+from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, stored_map
+
+PREFIX: Final = "skipped-aof-"
+STAGED: Final = "temp-skipped-aof"
+
+
+def keep_copy(directory: Path, root: Path, folder: str) -> Path:
+    """Copy the AOF under `root` to a new folder in `directory`, and return that. Raises OSError.
+
+    `folder` is appenddirname. An existing copy is reused.
+    """
+    if copy := _find_copy(directory, root, folder):
+        return copy
+    staged = directory / STAGED
+    shutil.rmtree(staged, ignore_errors=True)
+    try:
+        staged.mkdir()
+        for name in _files(root, folder):
+            (staged / name).parent.mkdir(parents=True, exist_ok=True)
+            link_or_copy(root / name, staged / name)
+        logged = root / LOGGED_MAP
+        if slots := logged.read_text("utf-8") if logged.exists() else stored_map(root):
+            replace_file(staged / SLOT_MAP, slots)
+        sync_below(staged)
+        seconds, fraction = divmod(time.time_ns(), 10**9)
+        stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime(seconds))
+        put_in_place(staged, copy := directory / f"{PREFIX}{stamp}.{fraction:09d}")
+    finally:
+        shutil.rmtree(staged, ignore_errors=True)
+    return copy
+
+
+def drop_copy(directory: Path, root: Path, folder: str) -> None:
+    """Delete the copy of an AOF that is now being loaded. Raises OSError.
+
+    Otherwise the files that it shares would have to be copied before the server appends to them.
+    """
+    if copy := _find_copy(directory, root, folder):
+        shutil.rmtree(directory / STAGED, ignore_errors=True)
+        shutil.rmtree(copy.rename(directory / STAGED))
+
+
+def _find_copy(directory: Path, root: Path, folder: str) -> Path | None:
+    names = _files(root, folder)
+    for copy in directory.glob(f"{PREFIX}*") if names else ():
+        if _files(copy, folder) == names and filecmp.cmpfiles(root, copy, names)[0] == names:
+            return copy
+    return None
+
+
+def _files(root: Path, folder: str) -> list[str]:
+    paths = (path for one in (root, *shard_folders(root)) for path in (one / folder).glob("*"))
+    return sorted(str(path.relative_to(root)) for path in paths if path.is_file())
