@@ -35,6 +35,7 @@ from router.config.no_effect import NOT_ACTED_ON
 from router.config.reader import ConfigError, read_lines, source_text, suggestion
 from router.config.rewriter import (
     REGENERATED,
+    overriding_includes,
     present_text,
     replace_file,
     rewrite_file,
@@ -140,7 +141,7 @@ class Config:
 
         try:
             whole = source_text(bytes_of(text)) + self.overrides
-            read_lines(whole, apply, trial._check_all, locate=locate)
+            read_lines(whole, apply, trial._check_all, trial.files, locate=locate)
         except ConfigError as error:
             # Leave out the quoted lines, which may hold passwords.
             lines = (x for x in str(error).split("\n") if not x.startswith((">>>", "***")))
@@ -413,10 +414,29 @@ class Config:
 
         external = {name for name, *_ in self.try_loading(with_users()).lines.get("user", [])}
         text = with_users(*(line for line in users if line.split(" ")[1] not in external))
-        check_users(trial := self.try_loading(text), external)
+        trial = self.try_loading(text)
+        if overridden := self._overridden(old, trial) - self.options - skipped:
+            text = overriding_includes(text, [one for one in new if one[0] in overridden])
+            trial = self.try_loading(text)
+        check_users(trial, external)
         replace_file(self.file, bytes_of(text))
-        # An included file can override what was written.
         self.loaded |= {name: trial[name] for name in trial.values.keys() - self.options - skipped}
+
+    def _overridden(self, old: str, trial: Config) -> set[str]:
+        """Return the directives whose values a rewrite of the file `old` would lose to an include.
+
+        `trial` is what the rewritten file loads. An edit of an included file that has yet to be
+        loaded does not count, unless that directive was also changed at run time.
+        """
+        names = self.values if trial.files else ()
+        lost = {name for name in names if trial[name] != self.requested(name)}
+        if lost - self.changed:
+            try:
+                before = self.try_loading(old)
+            except OSError:
+                return lost & self.changed
+            lost -= {name for name in lost - self.changed if before[name] != self.requested(name)}
+        return lost
 
     def rewrite_role(self) -> None:
         """Write `replicaof` to the config file, and leave the other lines alone. Raises OSError."""

@@ -326,6 +326,58 @@ def test_sensitive_directives_are_known_by_any_spelling() -> None:
 # CONFIG REWRITE
 
 
+def loaded(path: Path) -> Config:
+    config = Config(file=str(path))
+    config.load(path.read_text())
+    return config
+
+
+@pytest.mark.parametrize("is_in_main_file", [False, True])
+@pytest.mark.parametrize(
+    ("name", "included", "value"),
+    [
+        ("maxmemory", "4mb", "8388608"),
+        ("maxmemory", "4mb", "0"),
+        ("appendonly", "yes", "no"),
+        ("requirepass", "old", ""),
+        ("save", "60 1", "70 2 80 3"),
+        ("save", "60 1", ""),
+        ("key-group", "old: 2", "new: 2"),
+        ("key-group", "old: 2", ""),
+        ("replicaof", "127.0.0.1 1", ""),
+        ("client-output-buffer-limit", "pubsub 1 1 1", "pubsub 33554432 8388608 60"),
+    ],
+)
+def test_a_rewrite_prevails_over_an_included_file(
+    tmp_path: Path, name: str, included: str, value: str, is_in_main_file: bool
+) -> None:
+    path, line = tmp_path / "shardis.conf", f"{name} {included}\n"
+    (tmp_path / "more.conf").write_text(line)
+    path.write_text(line * is_in_main_file + "include more.conf\n")
+    config = loaded(path)
+    if name in ("key-group", "replicaof"):
+        config.commit({name: value})
+    else:
+        change(config, name, value)
+    expected, sizes = config[name], []
+    for _ in range(3):
+        config.rewrite()
+        config = loaded(path)
+        assert config[name] == expected
+        sizes.append(len(path.read_text().split()))
+    assert max(sizes) == sizes[0]
+
+
+def test_a_rewrite_does_not_undo_an_edit_of_an_included_file(tmp_path: Path) -> None:
+    path, included = tmp_path / "shardis.conf", tmp_path / "more.conf"
+    path.write_text("hz 20\ninclude more.conf\n")
+    included.write_text("hz 30\n")
+    config = loaded(path)
+    included.write_text("hz 40\n")
+    config.rewrite()
+    assert loaded(path)["hz"] == 40
+
+
 def test_a_rewritten_file_keeps_comments_and_order(tmp_path: Path) -> None:
     path = tmp_path / "shardis.conf"
     path.write_text("# first\n\n\nhz 20\ninclude more.conf\n # last\nslave-priority 5\nnosuch 1\n")
