@@ -237,11 +237,12 @@ def _restore(
 ) -> Result:
     from shardctl.backup.values import Values
     from shardctl.undo.operation import Operation, Result
-    from shardctl.undo.receipts import Receipts, definition_line, drop_receipts
+    from shardctl.undo.receipts import Receipts, definition_line, take_receipts
     from shardctl.undo.writer import raise_if_server_wide
 
+    lost_receipts: list[str] = []
     for database in dataset.databases:
-        drop_receipts(Values(dataset.context, database))
+        lost_receipts += take_receipts(Values(dataset.context, database))
     dataset.databases = list(filter(dataset.keyspace.size, dataset.databases))
     reserved, targets = dataset.databases, _targets(dataset, into_db)
     pairs = [(Values(dataset.context, one), into) for one, into in targets.items()]
@@ -284,6 +285,8 @@ def _restore(
                 if command[:3] != ["FUNCTION", "LOAD", "REPLACE"]:  # --overwrite always does that
                     defined.append(line(command))
             operation.run(client, result, defined)
+            if is_whole:
+                operation.inherit_receipts(client, lost_receipts)
     except (OSError, ServerError, KeyboardInterrupt):
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
         if not result.receipt:

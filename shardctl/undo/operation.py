@@ -224,6 +224,10 @@ class Operation:
                     area.abandon()
                 raise
 
+    def inherit_receipts(self, client: Client, lines: list[str]) -> None:
+        """Restore the receipts of the undos whose keys were in the backup. Call it after `run`."""
+        self._stored.inherit(client, lines)
+
     def _stage_and_commit(self, area: staging.Staging, writer: Writer, result: Result) -> None:
         area.claim()
         for database, one in self._pairs:

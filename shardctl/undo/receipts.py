@@ -30,7 +30,7 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from typing import Final
 
-from protocol.settings.words import bytes_of
+from protocol.settings.words import bytes_of, text_of
 from shardctl.backup.values import Values
 from shardctl.common.client import Client, checked
 from shardctl.common.key_slots import SLOTS
@@ -139,12 +139,24 @@ class Receipts:
             client.call("SELECT", str(self.database))
             client.call("APPEND", self.key, "".join(f"{line}\n" for line in lines))
 
+    def inherit(self, client: Client, lines: list[str]) -> None:
+        """Add the receipts that were lost with the restored data. Those on the server prevail."""
+        known = set(map(_subject, self.lines))
+        self.add(client, [line for line in lines if _subject(line) not in known])
 
-def drop_receipts(values: Values) -> None:
-    """Delete the receipts from a loaded backup, as they are no data to restore."""
-    name = bytes_of(KEY)
-    for key in [key for key in values.keyspace.keys(values.database) if key.startswith(name)]:
-        values.keyspace.delete(values.database, key)
+
+def take_receipts(values: Values) -> list[str]:
+    """Delete the receipts from a loaded backup, and return their lines for `Receipts.inherit`."""
+    name, keyspace, lines = bytes_of(KEY), values.keyspace, []
+    for key in [key for key in keyspace.keys(values.database) if key.startswith(name)]:
+        if values.type(key) == b"string":
+            lines += text_of(keyspace.read_string(values.database, key) or b"").splitlines()
+        keyspace.delete(values.database, key)
+    return lines
+
+
+def _subject(line: str) -> str:
+    return line if line.startswith("defined ") else line.partition(" ")[0]
 
 
 def _local_key(client: Client) -> str:

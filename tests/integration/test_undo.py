@@ -854,6 +854,28 @@ def test_renumbering_one_job_again_leaves_the_others_finished(scene, was_renumbe
     assert scene.databases() == {"db0": 2}
 
 
+@pytest.mark.parametrize("options", [(), ("--match", "other")], ids=["whole", "part"])
+def test_the_undo_of_a_second_flush_restores_the_receipts_with_the_data(scene, tmp_path, options):
+    scene.flush_after("MSET done 1 conflict 1")
+    scene.send("SET conflict 2")
+    scene.undo(code=1)
+    with redis.Redis(port=scene.port, db=14) as client:
+        receipt = client.get(receipts.KEY)
+    script = [[b"MSET", b"conflict", b"2", b"other", b"1"], [b"SELECT", b"14"]]
+    data = b"".join(map(encode, [*script, [b"SET", receipts.KEY.encode(), receipt], [b"FLUSHALL"]]))
+    second = Scene(scene.port, tmp_path.with_name(f"{tmp_path.name}-second"))
+    second.backup.mkdir()
+    put(second.backup, snapshot_stem(B, 0, 2000), EMPTY_RDB)
+    put(second.backup, segment_stem(B, 0, len(data), 2000, [Mark(2000, B, len(data))]), data)
+    scene.client.flushall()
+    for _ in range(2):
+        second.undo(*options)
+    with redis.Redis(port=scene.port, db=14) as client:
+        assert client.get(receipts.KEY).count(receipt) == (not options)
+    scene.undo("--overwrite")
+    assert scene.client.mget("done", "conflict", "other") == ["1" if options else None, "1", "1"]
+
+
 def test_a_conflict_whose_renamed_copy_exists_is_resolved(scene):
     scene.flush_after("SET job 1")
     scene.send("MSET job 2 old:job 1")
