@@ -12,6 +12,7 @@ cdef enum:
 
 cdef Buffer pool[POOL_BUFFERS_MAX]      # empty, larger than OUTPUT_KEEP_BYTES, at most CHUNK_BYTES
 cdef int pool_size = 0
+cdef Py_ssize_t saved = 0               # see `shared_savings`
 
 
 cdef void _recycle(Buffer *buffer) noexcept nogil:
@@ -74,19 +75,22 @@ cdef void output_seal(Output *output) noexcept nogil:
 
 
 cdef Shared *shared_new(const char *data, size_t n) noexcept nogil:
-    global output_allocated
+    global output_allocated, saved
     cdef Shared *shared = <Shared *>malloc(sizeof(Shared) + n)
     if shared == NULL:
         out_of_memory(n)
     output_allocated += n
+    saved -= n
     shared[0] = Shared(1, n)
     memcpy(shared + 1, data, n)
     return shared
 
 
 cdef void shared_release(Shared *shared) noexcept nogil:
+    global saved
     shared.users -= 1
     if shared.users == 0:
+        saved += shared.size
         free(shared)
 
 
@@ -95,13 +99,16 @@ cdef inline Shared *shared_of(const Block *block) noexcept nogil:
 
 
 cdef void release_shared(void *block) noexcept nogil:
+    global saved
+    saved -= shared_of(<Block *>block).size - sizeof(Block)
     shared_release(shared_of(<Block *>block))
 
 
 cdef void output_append_shared(Output *output, Shared *shared) noexcept nogil:
-    global output_allocated
+    global output_allocated, saved
     cdef Block *block = block_new()
     output_allocated += sizeof(Block)
+    saved += shared.size - sizeof(Block)
     shared.users += 1
     block.data = <char *>(shared + 1)
     block.size = shared.size
@@ -123,10 +130,16 @@ cdef size_t output_share(const Output *output) noexcept nogil:
     if block == NULL:
         return share + output.tail.used
     # The rest is taken to be shared like those blocks, unless it ends in a large one of its own.
+    # That can be far too low, so callers check their sum against `shared_savings`.
     rest = output_bytes(<Output *>output) + output.sent - output.tail.used - size
     if share < size and (output.last.release == release_shared or output.last.size < CHUNK_BYTES):
         rest = <size_t>(<double>rest * share / size)
     return share + rest + output.tail.used
+
+
+def shared_savings() -> int:
+    """How much less memory all outputs take than the sum of their sizes. Exact, and O(1)."""
+    return saved
 
 
 def pool_bytes() -> int:

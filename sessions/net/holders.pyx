@@ -4,10 +4,12 @@ from libc.stdint cimport int64_t, uint32_t
 from posix.ioctl cimport ioctl
 
 from sessions.buffers.input cimport input_size
-from sessions.buffers.output cimport output_empty, output_share
+from sessions.buffers.output cimport Output, output_bytes, output_empty, output_share
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport CLASS_REPLICA, STATE_CLOSED, STATE_UNREAD, Session
+
+from sessions.buffers.output import shared_savings
 
 cdef extern from "<linux/sockios.h>":
     const int SIOCOUTQ
@@ -38,6 +40,29 @@ cdef size_t buffer_bytes(Session session) noexcept:
     return total
 
 
+cdef size_t _discount(Output *output) noexcept:
+    return max(<Py_ssize_t>(output_bytes(output) - output_share(output)), 0)
+
+
+cdef size_t discount_of(Session session) noexcept:
+    """The part of its output that `buffer_bytes` charges to other clients. O(ring)"""
+    cdef size_t total = _discount(&session.output)
+    cdef uint32_t i
+    for i in range(ring_count(&session.ring)):
+        total += _discount(&ring_at(&session.ring, session.ring.head + i).output)
+    return total
+
+
+cdef double unfounded_share(Dispatcher dispatcher) except -1:
+    """The share of all discounts that nobody is charged for, since long backlogs are estimated."""
+    cdef Session session
+    cdef Py_ssize_t discounts = 0, savings = shared_savings()
+    for session in dispatcher.sessions if savings > 0 else ():
+        if session is not None:
+            discounts += discount_of(session)
+    return 1 - <double>savings / discounts if discounts > savings > 0 else 0
+
+
 cdef object progress_of(Session session):
     cdef int queued = 0
     if session.fd >= 0 and not session.interest & EPOLLIN and session.reads_on():
@@ -62,11 +87,14 @@ def list_holders(Dispatcher dispatcher not None, size_t bytes_min):
     cdef Session session
     cdef size_t size
     cdef list found = []
+    cdef double unfounded = unfounded_share(dispatcher)
     for session in dispatcher.sessions:
         if (session is None or session.id == 0 or session.no_evict or session.state & STATE_CLOSED
                 or session.output_class == CLASS_REPLICA):
             continue
         size = buffer_bytes(session)
+        if unfounded:
+            size += <size_t>(unfounded * discount_of(session))
         if size >= bytes_min:
             found.append((session, size, progress_of(session)))
     return found

@@ -172,6 +172,24 @@ def test_a_message_for_many_subscribers_is_held_and_counted_once(
                 expect(reader, encode("message", "c", message) * (100_000 // size), 100)
 
 
+@pytest.mark.parametrize("readers_per_channel", [1, 2])
+def test_own_messages_between_broadcasts_are_counted_in_full(
+    own_server: Start, readers_per_channel: int
+) -> None:
+    server, message = own_server(shards=1, workers=1), NOISE[:20_000]
+    channels = [f"user{n // readers_per_channel}" for n in range(20)]
+    with contextlib.ExitStack() as stack, server.client() as writer:
+        for channel in channels:
+            stack.enter_context(subscribe(server)).call("SUBSCRIBE", channel)
+        for _ in range(400):  # more than a socket takes
+            writer.call("PUBLISH", "c", message)
+        for _ in range(rounds := 100 * readers_per_channel):
+            writer.pipeline([("PUBLISH", one, message) for one in set(channels)])
+        writer.call("PUBLISH", "c", message)
+        size = rounds * len(set(channels)) * len(message)
+        until(lambda: size < int(info(server, "memory")["mem_held_clients"]) < 1.5 * size)
+
+
 @without_asan
 def test_the_stalled_subscriber_goes_and_the_one_that_reads_stays(own_server: Start) -> None:
     extra = *LIMITED, "--client-output-buffer-limit", "pubsub 0 0 0"

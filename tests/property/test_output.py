@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 from random import Random
 
 import pytest
 from tests.probes.output import CHUNK, KEEP, Probe, fill, publish
 
-from sessions.buffers.output import pool_bytes
+from sessions.buffers.output import pool_bytes, shared_savings
 
 SIZES = (1, 20, KEEP, KEEP + 1, 9000, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK + 5)
 POOL_BYTES_MAX = 16 * CHUNK
@@ -116,3 +117,13 @@ def test_a_long_backlog_of_shared_messages_counts_about_once(messages) -> None:
     for probe in probes[:-1]:
         probe.clear()
     assert probes[-1].share == pytest.approx(messages * 20_000, rel=0.01)
+
+
+def test_the_savings_are_what_the_other_users_would_have_copied() -> None:
+    gc.collect()
+    before, probes = shared_savings(), [Probe() for _ in range(4)]
+    publish(probes, bytes(1_000_000))
+    for copies, probe in zip((3, 2, 1, 0), probes, strict=True):
+        assert shared_savings() - before == pytest.approx(copies * 1_000_000, abs=1000)
+        probe.clear()
+    assert shared_savings() == before
