@@ -103,9 +103,9 @@ def overriding_includes(text: str, directives: list[tuple[str, Rewritten]]) -> s
     lines: list[str] = []
     for name, new in directives:
         reset = "replicaof no one" if name == "replicaof" else f'{name} ""'
-        if BY_NAME[name].kind.accumulates or not new.lines:
+        if reset not in new.lines and (BY_NAME[name].kind.accumulates or not new.lines):
             lines.append(reset)
-        lines += (line for line in new.lines if line != reset)
+        lines += new.lines
     return "".join(f"{line}\n" for line in (text.rstrip("\n"), *lines))
 
 

@@ -340,6 +340,8 @@ def loaded(path: Path) -> Config:
         ("maxmemory", "4mb", "0"),
         ("appendonly", "yes", "no"),
         ("requirepass", "old", ""),
+        ("notify-keyspace-events", "KEA", ""),
+        ("latency-tracking-info-percentiles", "50", ""),
         ("save", "60 1", "70 2 80 3"),
         ("save", "60 1", ""),
         ("key-group", "old: 2", "new: 2"),
