@@ -75,9 +75,7 @@ class Receipt:
 
     def replay(self, lines: Iterable[str], transfer: Transfer) -> None:
         """Tell a new `transfer` what earlier runs have done. Raises UndoError."""
-        own = [line.split(" ")[1:] for line in lines if line.startswith(self.id)]
-        while ["forget"] in own:
-            del own[: own.index(["forget"]) + 1]
+        own = [line.split(" ")[1:] for line in _unvoided(lines) if line.startswith(self.id)]
         try:
             for kind, first, second, *exceptions in own:
                 if kind == "ids":
@@ -140,9 +138,9 @@ class Receipts:
             client.call("APPEND", self.key, "".join(f"{line}\n" for line in lines))
 
     def inherit(self, client: Client, lines: list[str]) -> None:
-        """Add the receipts that were lost with the restored data. Those on the server prevail."""
+        """Add the lines that were lost with the restored data, unless the server has them."""
         known = set(map(_subject, self.lines))
-        self.add(client, [line for line in lines if _subject(line) not in known])
+        self.add(client, [line for line in _unvoided(lines) if _subject(line) not in known])
 
 
 def take_receipts(values: Values) -> list[str]:
@@ -156,7 +154,19 @@ def take_receipts(values: Values) -> list[str]:
 
 
 def _subject(line: str) -> str:
-    return line if line.startswith("defined ") else line.partition(" ")[0]
+    """Return what no two lines may share. A receipt has one value for each ID counter."""
+    return line.rpartition(" ")[0] if line.split(" ")[1:2] == ["ids"] else line
+
+
+def _unvoided(lines: Iterable[str]) -> list[str]:
+    valid: list[str] = []
+    for line in lines:
+        name, _, rest = line.partition(" ")
+        if rest == "forget":
+            valid = [one for one in valid if not one.startswith(name)]
+        else:
+            valid.append(line)
+    return valid
 
 
 def _local_key(client: Client) -> str:

@@ -856,7 +856,7 @@ def test_renumbering_one_job_again_leaves_the_others_finished(scene, was_renumbe
 
 @pytest.mark.parametrize("options", [(), ("--match", "other")], ids=["whole", "part"])
 def test_the_undo_of_a_second_flush_restores_the_receipts_with_the_data(scene, tmp_path, options):
-    scene.flush_after("MSET done 1 conflict 1")
+    scene.flush_after("MSET done 1 conflict 1 late 1")
     scene.send("SET conflict 2")
     scene.undo(code=1)
     with redis.Redis(port=scene.port, db=14) as client:
@@ -868,6 +868,7 @@ def test_the_undo_of_a_second_flush_restores_the_receipts_with_the_data(scene, t
     put(second.backup, snapshot_stem(B, 0, 2000), EMPTY_RDB)
     put(second.backup, segment_stem(B, 0, len(data), 2000, [Mark(2000, B, len(data))]), data)
     scene.client.flushall()
+    scene.undo("--match", "late")
     for _ in range(2):
         second.undo(*options)
     with redis.Redis(port=scene.port, db=14) as client:
