@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -38,7 +39,6 @@ from router.config.rewriter import (
     overriding_includes,
     present_text,
     replace_file,
-    rewrite_file,
     rewritten,
     unloadable,
 )
@@ -444,7 +444,12 @@ class Config:
             return
         name = "replicaof"
         lines = BY_NAME[name].kind.rewrite(name, self.requested(name), "")
-        rewrite_file(self.file, [(name, lines)], keeps_unknown=True)
+        text = rewritten(present_text(self.file), [(name, lines)], keeps_unknown=True)
+        if name not in self.options:
+            with contextlib.suppress(OSError):  # the file may be meant for the next release
+                if self.try_loading(text)[name] != self.requested(name):
+                    text = overriding_includes(text, [(name, lines)])
+        replace_file(self.file, bytes_of(text))
         if name not in self.options:
             self.loaded[name] = self.requested(name)
 

@@ -370,6 +370,18 @@ def test_a_rewrite_prevails_over_an_included_file(
     assert max(sizes) == sizes[0]
 
 
+@pytest.mark.parametrize("primary", ["", "127.0.0.1 2"])
+def test_a_saved_role_prevails_over_an_included_file(tmp_path: Path, primary: str) -> None:
+    path = tmp_path / "shardis.conf"
+    path.write_text("replicaof 127.0.0.1 3\ninclude more.conf\n")
+    (tmp_path / "more.conf").write_text("replicaof 127.0.0.1 1\n")
+    config = loaded(path)
+    config.commit({"replicaof": primary})
+    for _ in range(2):
+        config.rewrite_role()
+        assert loaded(path)["replicaof"] == primary
+
+
 def test_a_rewrite_does_not_undo_an_edit_of_an_included_file(tmp_path: Path) -> None:
     path, included = tmp_path / "shardis.conf", tmp_path / "more.conf"
     path.write_text("hz 20\ninclude more.conf\n")
