@@ -96,6 +96,11 @@ def rewritten(
     return "".join(f"{line}\n" for line in kept)
 
 
+def has_include(text: str) -> bool:
+    names = ((split_words(line) or [""])[0] for line in text.split("\n"))
+    return any(name.lower() == "include" for name in names)
+
+
 def overriding_includes(text: str, directives: list[tuple[str, Rewritten]]) -> str:
     """Return `text` with these directives at its end, in a form that no earlier line affects."""
     # `dir` also stays where it is, because the paths of later includes may be relative to it.

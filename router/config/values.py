@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -36,6 +35,7 @@ from router.config.no_effect import NOT_ACTED_ON
 from router.config.reader import ConfigError, read_lines, source_text, suggestion
 from router.config.rewriter import (
     REGENERATED,
+    has_include,
     overriding_includes,
     present_text,
     replace_file,
@@ -141,7 +141,7 @@ class Config:
 
         try:
             whole = source_text(bytes_of(text)) + self.overrides
-            read_lines(whole, apply, trial._check_all, trial.files, locate=locate)
+            read_lines(whole, apply, trial._check_all, locate=locate)
         except ConfigError as error:
             # Leave out the quoted lines, which may hold passwords.
             lines = (x for x in str(error).split("\n") if not x.startswith((">>>", "***")))
@@ -428,7 +428,7 @@ class Config:
         `trial` is what the rewritten file loads. An edit of an included file that has yet to be
         loaded does not count, unless that directive was also changed at run time.
         """
-        names = self.values if trial.files else ()
+        names = self.values if has_include(old) else ()
         lost = {name for name in names if trial[name] != self.requested(name)}
         if lost - self.changed:
             try:
@@ -445,10 +445,8 @@ class Config:
         name = "replicaof"
         lines = BY_NAME[name].kind.rewrite(name, self.requested(name), "")
         text = rewritten(present_text(self.file), [(name, lines)], keeps_unknown=True)
-        if name not in self.options:
-            with contextlib.suppress(OSError):  # the file may be meant for the next release
-                if self.try_loading(text)[name] != self.requested(name):
-                    text = overriding_includes(text, [(name, lines)])
+        if has_include(text):  # not `try_loading`: the file may be meant for the next release
+            text = overriding_includes(text, [(name, lines)])
         replace_file(self.file, bytes_of(text))
         if name not in self.options:
             self.loaded[name] = self.requested(name)

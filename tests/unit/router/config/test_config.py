@@ -377,8 +377,10 @@ def test_a_saved_role_prevails_over_an_included_file(tmp_path: Path, primary: st
     (tmp_path / "more.conf").write_text("replicaof 127.0.0.1 1\n")
     config = loaded(path)
     config.commit({"replicaof": primary})
-    for _ in range(2):
+    for unknown in "", "", "directive-of-the-next-release 1\n":
+        path.write_text(unknown + path.read_text())
         config.rewrite_role()
+        path.write_text(path.read_text().removeprefix(unknown))
         assert loaded(path)["replicaof"] == primary
 
 
