@@ -125,6 +125,9 @@ def test_a_crash_at_any_step_leaves_the_old_data_or_the_new(
         left = 0
         start(copy, appendonly=command == "restore")
         (copy / "shards.logged").unlink(missing_ok=True)
+        for kept in copy.glob("skipped-aof-*"):
+            assert contents(kept).items() <= contents(data).items()
+            shutil.rmtree(kept)
         outcomes.append(contents(copy))
         if code != 9:
             break
