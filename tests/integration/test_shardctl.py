@@ -146,11 +146,14 @@ def test_slow_commands_and_latencies_are_those_of_all_processes(shardis: Shardis
     with shardis.client() as client:
         client.call("CONFIG", "SET", "slowlog-log-slower-than", "0")
         client.call("SET", "slow-key", b"\xff'%*")
-        client.call("CONFIG", "SET", "slowlog-log-slower-than", "10000")
-    assert "slow-key" in shardctl(shardis, "slowlog").stdout
-    slow = as_json(shardis, "slowlog", "--reset")
-    assert ["SET", "slow-key"] in [one["words"][:2] for one in slow]
-    assert as_json(shardis, "slowlog") == []
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", "-1")
+        try:
+            assert "slow-key" in shardctl(shardis, "slowlog").stdout
+            slow = as_json(shardis, "slowlog", "--reset")
+            assert ["SET", "slow-key"] in [one["words"][:2] for one in slow]
+            assert as_json(shardis, "slowlog") == []
+        finally:
+            client.call("CONFIG", "SET", "slowlog-log-slower-than", "10000")
     figures = as_json(shardis, "latency", "--pings", "10", "--count", "500")
     assert "set" in [one["command"] for one in figures["commands"]]
     assert "round trip" in shardctl(shardis, "latency").stdout
