@@ -115,7 +115,8 @@ def test_each_of_many_blocked_readers_gets_its_own_entry(own_server, workers, si
 
 
 @pytest.mark.skipif(
-    "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
+    any("asan" in os.environ.get(name, "") for name in ("LD_PRELOAD", "SHARDIS_TEST_WRAPPER")),
+    reason="sanitizers take their own time and memory",
 )
 def test_blocked_readers_share_a_large_entry_in_the_shard(own_server):
     server = own_server(shards=1, workers=1)
