@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import filecmp
 import shutil
-import time
 from pathlib import Path
 from typing import Final
 
 from persistence.files.durable import link_or_copy, put_in_place, replace_file, sync_below
 from persistence.files.layout import shard_folders
 from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, stored_map
+from persistence.files.superseded import timestamp
 
 PREFIX: Final = "skipped-aof-"
 STAGED: Final = "temp-skipped-aof"
@@ -38,9 +38,7 @@ def keep_copy(directory: Path, root: Path, folder: str) -> Path:
         if slots := logged.read_text("utf-8") if logged.exists() else stored_map(root):
             replace_file(staged / SLOT_MAP, slots)
         sync_below(staged)
-        seconds, fraction = divmod(time.time_ns(), 10**9)
-        stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime(seconds))
-        put_in_place(staged, copy := directory / f"{PREFIX}{stamp}.{fraction:09d}")
+        put_in_place(staged, copy := directory / f"{PREFIX}{timestamp()}")
     finally:
         shutil.rmtree(staged, ignore_errors=True)
     return copy

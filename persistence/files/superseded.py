@@ -24,10 +24,15 @@ from persistence.files.snapshot_set import current_files, shard_files
 PREFIX: Final = "superseded-"
 
 
-def _folder(directory: Path) -> Path:
+def timestamp() -> str:
+    """Return the TIME part of the name of a folder that keeps old data."""
     seconds, fraction = divmod(time.time_ns(), 10**9)
     stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime(seconds))
-    folder = directory / f"{PREFIX}{stamp}.{fraction:09d}"
+    return f"{stamp}.{fraction:09d}"
+
+
+def _folder(directory: Path) -> Path:
+    folder = directory / f"{PREFIX}{timestamp()}"
     folder.mkdir(exist_ok=True)
     return folder
 
