@@ -27,12 +27,12 @@ local reply = {
 if ARGV[3] == '1' then redis.call('SADD', keys[6], redis.call('SPOP', keys[3]) or token) end
 redis.call('PUBLISH', ARGV[4], token)
 """
-DEPOSIT = """
-redis.call('PUBLISH', ARGV[4], ARGV[2])
-return {
+PUBLISH = "redis.call('PUBLISH', ARGV[4], ARGV[2])"
+DEPOSIT = """local reply = {
     redis.call('RPUSH', ARGV[1] .. 'log', ARGV[2]),
-    redis.call('INCRBYFLOAT', ARGV[1] .. 'balance', ARGV[3])}
-"""
+    redis.call('INCRBYFLOAT', ARGV[1] .. 'balance', ARGV[3])}"""
+# Without a shebang, a script is refused only at its first write, so it must not publish before it.
+DEPOSITS = f"#!lua\n{PUBLISH} {DEPOSIT} return reply", f"{DEPOSIT} {PUBLISH} return reply"
 SLOW_SECONDS = 0.8  # longer than other messages wait for a shard
 SPIN = """
 local started = os.clock()
@@ -189,7 +189,7 @@ def deposit_without_keys(load, random):
     account = random.randrange(ACCOUNTS)
     payment = _begin(load, random, chosen=(account,))
     args = load.key(account, ""), payment.write.token, payment.amount, load.channel
-    return _send(payment, [("EVAL", DEPOSIT, 0, *args)])
+    return _send(payment, [("EVAL", random.choice(DEPOSITS), 0, *args)])
 
 
 @path("batch")
