@@ -426,16 +426,17 @@ class Config:
         """Return the directives whose values a rewrite of the file `old` would lose to an include.
 
         `trial` is what the rewritten file loads. An edit of an included file that has yet to be
-        loaded does not count, unless that directive was also changed at run time.
+        loaded does not count, unless that directive was also changed at run time, or `old` has an
+        invalid value that makes it impossible to tell.
         """
         names = self.values if has_include(old) else ()
         lost = {name for name in names if trial[name] != self.requested(name)}
         if lost - self.changed:
             try:
-                before = self.try_loading(old)
+                before = self.try_loading(rewritten(old, []))  # without its unknown directives
             except OSError:
-                return lost & self.changed
-            lost -= {name for name in lost - self.changed if before[name] != self.requested(name)}
+                return lost
+            lost -= {name for name in lost - self.changed if before[name] == trial[name]}
         return lost
 
     def rewrite_role(self) -> None:

@@ -384,12 +384,28 @@ def test_a_saved_role_prevails_over_an_included_file(tmp_path: Path, primary: st
         assert loaded(path)["replicaof"] == primary
 
 
-def test_a_rewrite_does_not_undo_an_edit_of_an_included_file(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "edit", ["directive-of-the-next-release 1", "timeout soon", "replicaof 127.0.0.1 2"]
+)
+def test_saved_overrides_survive_a_rewrite_of_an_edited_file(tmp_path: Path, edit: str) -> None:
+    path = tmp_path / "shardis.conf"
+    (tmp_path / "more.conf").write_text("replicaof 127.0.0.1 1\nmasterauth old\nsave 900 1\n")
+    path.write_text("include more.conf\nreplicaof no one\nmasterauth ''\nsave ''\nsave 60 5\n")
+    config = loaded(path)
+    path.write_text(f"{path.read_text()}{edit}\n")
+    config.rewrite()
+    after = loaded(path)
+    assert (after["replicaof"], after["masterauth"], after["save"]) == ("", "", config["save"])
+
+
+@pytest.mark.parametrize("unknown", ["", "directive-of-the-next-release 1\n"])
+def test_a_rewrite_does_not_undo_an_edit_of_an_included_file(tmp_path: Path, unknown: str) -> None:
     path, included = tmp_path / "shardis.conf", tmp_path / "more.conf"
     path.write_text("hz 20\ninclude more.conf\n")
     included.write_text("hz 30\n")
     config = loaded(path)
     included.write_text("hz 40\n")
+    path.write_text(path.read_text() + unknown)
     config.rewrite()
     assert loaded(path)["hz"] == 40
 
