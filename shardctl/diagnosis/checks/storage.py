@@ -41,8 +41,8 @@ def unloaded(reading: Reading) -> Iterator[Finding]:
         yield wrong(
             f"The AOF in {directory} was not loaded: the server started with appendonly no.",
             "To load it instead of the current data, restart with --appendonly yes. Do not use "
-            "CONFIG SET for this: it overwrites the AOF, and leaves only its copy in "
-            "skipped-aof-*. If the AOF is obsolete, delete it and that copy.",
+            "CONFIG SET for this: it overwrites the AOF, and leaves at most a copy in "
+            "skipped-aof-*: see the server log. If the AOF is obsolete, delete it and that copy.",
         )
 
 
