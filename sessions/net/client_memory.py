@@ -46,7 +46,7 @@ TRIM_SECONDS: Final = 10.0
 URGENT_TRIM_SECONDS: Final = 0.05
 """How long a worker keeps free pages: normally, and after heavy traffic under pressure.
 
-An idle worker trims too, because a closed client's block is freed only with its last reference.
+An idle worker trims too, because a closed client's session can outlive its connection.
 """
 
 logger = logging.getLogger("shardis")
@@ -65,7 +65,8 @@ class ClientMemory:
         self._dispatcher = dispatcher
         self._loop = loop
         self._flush = flush
-        self._progress: dict[Session, tuple[int | None, float]] = {}  # and since when
+        # By client ID, because a reference would keep a closed client's MULTI block alive.
+        self._progress: dict[int, tuple[int | None, float]] = {}  # and since when
         self._least_held = 0  # since this process last asked for a reading
         self._unchecked = 0  # bytes of traffic since the last check
         self._check_due_at = 0.0
@@ -125,18 +126,26 @@ class ClientMemory:
 
     def check(self, now: float) -> None:
         """Call this several times a second, and flush the sessions afterwards. O(clients)"""
+        if self._review_holders(now):
+            self._trim(now)  # only now are the dropped sessions freed
+        self.on_reading()
+        review_held(self._dispatcher)
+
+    def _review_holders(self, now: float) -> bool:
+        """Report the clients' buffers, and return whether any clients were due to be dropped."""
         sizes: dict[Session, int] = {}
         before, self._progress = self._progress, {}
         for session, size, progress in list_holders(self._dispatcher, HOLDER_BYTES_MIN):
-            last, since = before.get(session, (None, now))
-            self._progress[session] = progress, now if last is None or progress != last else since
+            last, since = before.get(session.id, (None, now))
+            has_moved = last is None or progress != last
+            self._progress[session.id] = progress, now if has_moved else since
             sizes[session] = size
         worthwhile = {one: size for one, size in sizes.items() if _is_worth_dropping(one, size)}
         patience = PRESSURE.stall_seconds
         stalled = {
             one: size
             for one, size in sizes.items()
-            if now - self._progress[one][1] >= (patience if one in worthwhile else STALL_SECONDS)
+            if now - self._progress[one.id][1] >= (patience if one in worthwhile else STALL_SECONDS)
         }
         self._check_due_at = now + (time.monotonic() - now) / CHECK_SHARE_MAX
         held = sum(sizes.values()) + in_flight_bytes(self._dispatcher)
@@ -148,7 +157,7 @@ class ClientMemory:
         step = STEP_BYTES // 2 if level >= Level.HOLD_BACK else UNMEASURED_GROWTH_BYTES_MAX
         if held - self._least_held > max(step, room // 4):
             level, self._least_held = PRESSURE.read(), held
-        self._has_grown |= bool(before.keys() - sizes.keys())
+        self._has_grown |= bool(before.keys() - self._progress.keys())
         wait = TRIM_SECONDS
         if self._has_grown and level >= Level.GIVE_BACK:
             wait = 0 if level == Level.DROP else URGENT_TRIM_SECONDS
@@ -158,9 +167,8 @@ class ClientMemory:
         lead = min(sum(stalled.values()) // STALLED_LEAD_SHARE, STALLED_LEAD_BYTES_MAX)
         if sizes and (drop := PRESSURE.claim_drop(Holder.CLIENTS, lead)):
             self._disconnect(stalled if drop.is_stalled else worthwhile, drop)
-            self._trim(now)
-        self.on_reading()
-        review_held(self._dispatcher)
+            return True
+        return False
 
     def _trim(self, now: float) -> None:
         self._trimmed_at, self._has_grown = now, False
