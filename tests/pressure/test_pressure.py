@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import random
 import resource
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -45,6 +46,15 @@ pytestmark = [
         reason="sanitizers take their own time and memory",
     ),
 ]
+
+
+@pytest.fixture(autouse=True)
+def prompt_readers():
+    """By default, a reader waits 5 ms for the GIL after each recv while another holder encodes."""
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(0.0001)
+    yield
+    sys.setswitchinterval(interval)
 
 
 @dataclass(frozen=True, slots=True)
