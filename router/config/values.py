@@ -38,6 +38,7 @@ from router.config.rewriter import (
     has_include,
     overriding_includes,
     present_text,
+    refused,
     replace_file,
     rewritten,
     unloadable,
@@ -426,16 +427,17 @@ class Config:
         """Return the directives whose values a rewrite of the file `old` would lose to an include.
 
         `trial` is what the rewritten file loads. An edit of an included file that has yet to be
-        loaded does not count, unless that directive was also changed at run time, or `old` has an
-        invalid value that makes it impossible to tell.
+        loaded does not count, unless that directive was also changed at run time. Raises OSError if
+        an invalid value in `old` makes it impossible to tell.
         """
         names = self.values if has_include(old) else ()
         lost = {name for name in names if trial[name] != self.requested(name)}
         if lost - self.changed:
             try:
                 before = self.try_loading(rewritten(old, []))  # without its unknown directives
-            except OSError:
-                return lost
+            except OSError as error:
+                reason = str(error.strerror).partition(": ")[2]
+                raise refused(f"correct the present file first: {reason}") from None
             lost -= {name for name in lost - self.changed if before[name] == trial[name]}
         return lost
 

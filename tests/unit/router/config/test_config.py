@@ -384,9 +384,7 @@ def test_a_saved_role_prevails_over_an_included_file(tmp_path: Path, primary: st
         assert loaded(path)["replicaof"] == primary
 
 
-@pytest.mark.parametrize(
-    "edit", ["directive-of-the-next-release 1", "timeout soon", "replicaof 127.0.0.1 2"]
-)
+@pytest.mark.parametrize("edit", ["directive-of-the-next-release 1", "replicaof 127.0.0.1 2"])
 def test_saved_overrides_survive_a_rewrite_of_an_edited_file(tmp_path: Path, edit: str) -> None:
     path = tmp_path / "shardis.conf"
     (tmp_path / "more.conf").write_text("replicaof 127.0.0.1 1\nmasterauth old\nsave 900 1\n")
@@ -408,6 +406,24 @@ def test_a_rewrite_does_not_undo_an_edit_of_an_included_file(tmp_path: Path, unk
     path.write_text(path.read_text() + unknown)
     config.rewrite()
     assert loaded(path)["hz"] == 40
+
+
+@pytest.mark.parametrize("override", ["", "masterauth ''\n"])
+def test_an_invalid_value_stops_only_a_rewrite_that_would_guess(
+    tmp_path: Path, override: str
+) -> None:
+    path, included = tmp_path / "shardis.conf", tmp_path / "more.conf"
+    path.write_text(f"masterauth base\ninclude more.conf\n{override}")
+    included.write_text("masterauth old\n" * bool(override))
+    config = loaded(path)
+    included.write_text("masterauth new\n")
+    path.write_text(text := path.read_text() + "timeout 5m\n")
+    with pytest.raises(OSError, match=r"correct the present file first: .*line"):
+        config.rewrite()
+    assert path.read_text() == text
+    included.write_text("")
+    config.rewrite()
+    assert (loaded(path)["timeout"], loaded(path)["masterauth"]) == (0, config["masterauth"])
 
 
 def test_a_rewritten_file_keeps_comments_and_order(tmp_path: Path) -> None:
