@@ -28,7 +28,7 @@ def test_an_idle_worker_keeps_returning_what_was_freed_late(monkeypatch):
 
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_a_closed_client_is_freed_before_the_trim(monkeypatch, is_dropped):
-    """Its MULTI block lives as long as its session, and others would be dropped in its place."""
+    """Its MULTI block lives as long as its session, so an earlier trim cannot return it."""
 
     class Session:
         id = 1
