@@ -6,17 +6,25 @@ Contract
 3. An offer counts only while the shard's MemoryState in the shared page is MEMORY_EVICTS. The
    supervisor clears that state when the shard dies.
 4. The version changes whenever a shard publishes its offer or its memory usage.
+5. Each live shard publishes its `rules`, with or without an offer. The supervisor withdraws them
+   when the shard dies.
 """
 
 from libc.stdint cimport int64_t, uint64_t
 
 from actors.ipc.page cimport LINE_BYTES, atomic_add, atomic_load
 
+cdef enum:
+    RULES_NONE = 0      # the shard is dead, or has no settings yet
+    RULES_STARTING = 1  # it is loading for the first time
+    RULES_FIRST = 2     # this and higher values are checksums of the eviction settings
+
 cdef struct Offer:
     uint64_t threshold  # eviction score that its next victims reach
     double turnover     # fair-queueing clock: each eviction adds 1 / (its evictable keys)
     double finish       # the turnover after its next few evictions
     uint64_t bytes      # of the keys that it may evict
+    uint64_t rules      # the settings under which it made this offer, or made none
 
 cdef class EvictionBoard:
     cdef char *base     # owned mapping: the version, then one cache line per shard

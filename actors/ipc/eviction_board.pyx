@@ -33,6 +33,12 @@ cdef class EvictionBoard:
                 total += board_offer(self, shard).bytes
         return total
 
+    def withdraw(self, int shard):
+        """Stop other shards from leaving eviction to a dead one."""
+        if not 0 <= shard < SHARDS_MAX:
+            raise IndexError("no such shard")
+        board_offer(self, shard).rules = RULES_NONE
+
     def check(self):
         """Raise AssertionError if an invariant is broken. No shard may be publishing."""
         cdef int shard

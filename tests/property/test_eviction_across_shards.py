@@ -9,6 +9,7 @@ import pytest
 
 from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.page import SharedPage
+from actors.ipc.pressure import PRESSURE, Level
 from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.keyspace import Keyspace
 from tests.support.patience import until
@@ -172,6 +173,42 @@ def test_the_offer_of_a_dead_shard_does_not_count():
     for number in range(3000):
         shards.write(0, b"new:%d" % number)
         assert shards.used() <= shards.maximum
+
+
+def halve_the_limit_on_the_first_shard():
+    """Return two shards with 4 MB each, of which the second has yet to hear of the new policy."""
+    shards = Shards(2, b"noeviction", 16 * MIB)
+    for number in range(8000):
+        shards.write(number, b"%d" % number)
+    shards.running.remove(1)
+    shards.maximum = shards.used() // 2
+    shards.limits[0].configure(shards.maximum, b"allkeys-lru", 5, 100)
+    shards.limits[0].keep()
+    assert shards.limits[0].evictor.evicted == 0
+    return shards
+
+
+def test_a_shard_that_lags_with_a_new_policy_causes_a_bounded_excess():
+    shards = halve_the_limit_on_the_first_shard()
+    before = shards.used()
+    for number in range(200):
+        shards.write(0, b"flood:%d" % number, VALUE * 100)
+        assert shards.used() < before + 2 * MIB
+    shards.limits[1].configure(shards.maximum, b"allkeys-lru", 5, 100)
+    shards.settle()
+
+
+@pytest.mark.parametrize("cause", ["death", "shortage"])
+def test_eviction_is_not_always_left_to_a_lagging_shard(cause):
+    shards = halve_the_limit_on_the_first_shard()
+    if cause == "death":
+        shards.board.withdraw(1)
+    PRESSURE.state[0] = Level.GIVE_BACK if cause == "shortage" else Level.AMPLE
+    try:
+        shards.limits[0].keep()
+    finally:
+        PRESSURE.state[0] = Level.AMPLE
+    assert shards.limits[0].evictor.evicted > 3000
 
 
 def test_a_shard_with_a_few_large_victims_among_lasting_keys_is_trusted_with_an_excess():

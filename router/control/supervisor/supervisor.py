@@ -690,6 +690,7 @@ class Supervisor:
             page = self.plan.page
             keys, used = (page.shard(child.index, name) for name in ("keys", "limited_memory"))
             page.clear_shard(child.index)
+            self.plan.eviction_board.withdraw(child.index)
             self.plan.status_board.counts.clear(child.index)
             if child.joined:  # keep its memory counted towards maxmemory, for its replacement
                 page.set_shard(child.index, "limited_memory", used)

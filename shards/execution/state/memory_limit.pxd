@@ -8,6 +8,10 @@ threshold that another shard offers. Otherwise it admits the command and *defers
 which notices the excess in its next batch or timer tick. Equal scores, which are all that the
 random policies have, are settled by fair queueing: every shard loses the same fraction of its keys.
 
+Shards do not apply a new policy, or finish loading, at the same moment. One that has other *rules*
+is *undecided*: its keys may be the best victims, so the others defer to it, unless the container is
+short of memory. That only delays eviction, and does not admit a write that they would refuse.
+
 A shard never waits for another. If the excess passes the allowance because the other shard is slow
 or stopped, it stops growing: it evicts its own keys to pay for its own writes, or refuses them.
 
@@ -36,6 +40,7 @@ from shards.keyspace.store cimport Store
 
 cdef struct Peers:                      # the other shards, as of this batch
     uint64_t used                       # bytes
+    uint64_t undecided                  # bytes of those with other rules
     bint can_evict                      # at least one has an offer; the rest applies only then
     uint64_t evictable                  # bytes that they may evict, at most
     uint64_t threshold                  # the highest
@@ -53,6 +58,8 @@ cdef class MemoryLimit:
     cdef int64_t version                # of the board when `peers` was read; -1: read it again
     cdef Peers peers
     cdef bint is_loading                # so it cannot evict yet
+    cdef bint is_starting               # it is loading, and replaces no dead shard with data
+    cdef uint64_t rules                 # see Offer
     cdef bint is_replaying              # an AOF, whose peaks are history: only `reserved` counts
     cdef int64_t reserved               # bytes that its predecessor used; 0 once loaded
     cdef readonly uint64_t maximum      # bytes, for all shards; 0: no limit
@@ -65,7 +72,8 @@ cdef class MemoryLimit:
     cdef int64_t walked_ns              # when the timer last advanced it
     cdef uint64_t walked_changes        # the store's changes when the timer last began a walk
     cdef object pressure                # PRESSURE.state
-    cdef const int64_t *is_refusing     # in it
+    cdef const int64_t *level           # in it
+    cdef const int64_t *is_refusing     # likewise
     cdef bint is_pressed                # this batch refuses what needs memory, whatever the keys use
     cdef bint is_full                   # the last `make_room` failed
     cdef double turnover                # see Offer

@@ -1,14 +1,17 @@
 """maxmemory; the contract is in memory_limit.pxd."""
 
+from zlib import crc32
+
 from actors.ipc.pressure import PRESSURE
 
 cimport cython
 from libc.math cimport fabs
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport llabs
 
 from actors.ipc.eviction_board cimport (
-    EvictionBoard, Offer, board_announce, board_offer, board_version,
+    RULES_FIRST, RULES_NONE, RULES_STARTING, EvictionBoard, Offer, board_announce, board_offer,
+    board_version,
 )
 from actors.ipc.page cimport (
     MEMORY_EVICTS, MEMORY_FITS, MEMORY_FULL, PROCESS_LIMITED_MEMORY, PROCESS_MEMORY_STATE,
@@ -150,10 +153,10 @@ cdef inline double finish(MemoryLimit limit, uint64_t keys) noexcept:
 
 cdef void read_peers(MemoryLimit limit) noexcept:
     """O(shards)"""
-    cdef Peers peers = Peers(0, False, 0, 0, 0)
+    cdef Peers peers = Peers(0, 0, False, 0, 0, 0)
     cdef const int64_t *line
     cdef Offer offer
-    cdef uint64_t used
+    cdef uint64_t used, rules
     cdef double leader = 0
     cdef int i
     limit.version = board_version(limit.board)
@@ -163,6 +166,9 @@ cdef void read_peers(MemoryLimit limit) noexcept:
         line = page_shard(limit.page, i)
         used = <uint64_t>atomic_load(line + <int>PROCESS_LIMITED_MEMORY)
         peers.used += used
+        rules = <uint64_t>atomic_load(<int64_t *>&board_offer(limit.board, i).rules)
+        if rules != RULES_NONE and rules != limit.rules:
+            peers.undecided += used
         if atomic_load(line + <int>PROCESS_MEMORY_STATE) != MEMORY_EVICTS:
             continue
         offer = board_offer(limit.board, i)[0]
@@ -206,6 +212,8 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
     cdef uint64_t keys = 0
     cdef MemoryState state = MEMORY_FITS
     cdef bint offered = False
+    cdef int64_t *published_rules = <int64_t *>&board_offer(limit.board, limit.index).rules
+    cdef int64_t rules = <int64_t>RULES_STARTING if limit.is_starting else <int64_t>limit.rules
     if limit.maximum and not limit.nothing and not limit.is_loading:
         keys = limit.evictor.evictable_keys()
     if keys:
@@ -221,30 +229,30 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
         exact |= excess(limit) > -<int64_t>(limit.maximum // SLACK)
     if not exact and change <= <int64_t>(limit.maximum // PRECISION) // page_shards(limit.page):
         change = 0
-    if change or offered or state != atomic_load(line + <int>PROCESS_MEMORY_STATE):
+    if (change or offered or state != atomic_load(line + <int>PROCESS_MEMORY_STATE)
+            or rules != published_rules[0]):
         if keys:
             measure_expiring(limit, FEW_KEYS)
             board_offer(limit.board, limit.index).bytes = evictable_bytes(limit)
         atomic_store(line + <int>PROCESS_LIMITED_MEMORY, used)
         atomic_store(line + <int>PROCESS_MEMORY_STATE, state)
+        atomic_store(published_rules, rules)    # last, so that readers find the offer with them
         board_announce(limit.board)
 
 
 cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
     """Well within what the evicting shards hold, because they have writes of their own."""
-    return max(limit.maximum // ALLOWANCE,
-               min(limit.peers.evictable // 2, <uint64_t>ALLOWANCE_BYTES))
+    cdef uint64_t held = max(limit.peers.evictable, limit.peers.undecided)
+    return max(limit.maximum // ALLOWANCE, min(held // 2, <uint64_t>ALLOWANCE_BYTES))
 
 
-cdef bint may_defer(MemoryLimit limit) noexcept:
-    """Whether the excess can be left to other shards.
+cdef bint has_headroom(MemoryLimit limit) noexcept:
+    """Whether this shard may grow while others evict.
 
     Past the allowance only further growth counts. After a jump past it, as by one large write or a
     lowered limit, the shards share some headroom. Otherwise their next writes would evict hot keys,
     or be refused, before the shard with the best victims could catch up.
     """
-    if not limit.peers.can_evict:
-        return False
     cdef int64_t allowed = <int64_t>allowance(limit)
     cdef int64_t jump = excess(limit) - allowed
     if jump <= 0:
@@ -255,8 +263,15 @@ cdef bint may_defer(MemoryLimit limit) noexcept:
     return counted(limit) <= limit.ceiling
 
 
+cdef inline bint may_defer(MemoryLimit limit) noexcept:
+    """Whether the excess can be left to other shards."""
+    return limit.peers.can_evict and has_headroom(limit)
+
+
 cdef uint64_t bar_to_reach(MemoryLimit limit, uint64_t keys) noexcept:
     """The lowest score that this shard may evict now."""
+    if unlikely(limit.peers.undecided) and not limit.level[0] and has_headroom(limit):
+        return UINT64_MAX
     if not may_defer(limit):
         return 0
     cdef double lead = LEAD_MAX if excess(limit) > <int64_t>(limit.maximum // SLACK) else LEAD_MIN
@@ -335,7 +350,8 @@ cdef class MemoryLimit:
         self.tracked = &nothing_tracked
         self.budget_ns = 500_000
         self.pressure = PRESSURE.state
-        self.is_refusing = level_in(self.pressure) + 1
+        self.level = level_in(self.pressure)
+        self.is_refusing = self.level + 1
 
     cdef void count_also(self, object tracking, const uint64_t *bytes) noexcept:
         """Count what tracking takes, too."""
@@ -357,6 +373,7 @@ cdef class MemoryLimit:
         self.empty_bytes = self.store.used_memory
         self.uncounted = duplicate_overhead(self)
         self.reserved = atomic_load(page_shard(page, index) + <int>PROCESS_LIMITED_MEMORY)
+        self.is_starting = self.reserved == 0
 
     def begin_replay(self):
         """Count the present usage, or the predecessor's, until the replay ends."""
@@ -370,7 +387,7 @@ cdef class MemoryLimit:
     def loaded(self):
         """All data are there: nothing has to be kept free for them any more."""
         self.reserved = 0
-        self.is_loading = self.is_replaying = False
+        self.is_loading = self.is_replaying = self.is_starting = False
         self._synchronize()
 
     def configure(self, uint64_t maximum, bytes policy, uint32_t samples, int tenacity,
@@ -378,6 +395,8 @@ cdef class MemoryLimit:
         """Apply maxmemory and the directives beside it; `databases` are cache-databases'."""
         self.maximum = min(maximum, <uint64_t>1 << 62)      # keeps `excess` from overflowing
         self.evictor.configure(policy, samples, databases)
+        # The size of the limit changes no offer.
+        self.rules = RULES_FIRST + crc32(policy + self.evictor.cache_list, maximum > 0)
         self.expiring.is_walking, self.walked_changes = False, 0    # the databases may differ
         # Up to 10 linear, up to half a millisecond; then 15 % more for each step (evict.c).
         if tenacity >= 100:
