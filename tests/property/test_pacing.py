@@ -43,3 +43,10 @@ def test_a_window_that_is_not_used_does_not_grow():
     for _ in range(20):
         window(pacer, 1000, at_most=2)
     assert window(pacer, 1000) == 8
+
+
+def test_forgotten_costs_start_over():
+    pacer = Pacer(BUDGET_NS)
+    assert [window(pacer, 1000) for _ in range(2)] == [8, 32]
+    pacer.forget()
+    assert window(pacer, 1000) == 8

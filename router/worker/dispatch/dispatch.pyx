@@ -69,7 +69,7 @@ cdef uint32_t FLAGS_READS = F.READONLY | F.NO_MANDATORY_KEYS
 
 
 cdef inline bint is_paced(WorkerState worker, Session session) noexcept:
-    return not worker.single and worker.pacer is not None and session.pinned < 0
+    return worker.pacer is not None and session.pinned < 0
 
 
 cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
@@ -86,8 +86,9 @@ cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
 
 cdef inline void charge(WorkerState worker, Session session, const CommandSpec *spec,
                         uint32_t variant) noexcept:
-    worker.pacer.charge(session.slot, spec.id + variant, not spec.flags & FLAG_FAST and (
-        spec.flags & FLAGS_READS != 0 or spec.strategy == CROSS_COMPUTE))
+    cdef bint may_be_slow = not worker.single and not spec.flags & FLAG_FAST and (
+        spec.flags & FLAGS_READS != 0 or spec.strategy == CROSS_COMPUTE)
+    worker.pacer.charge(session.slot, spec.id + variant, may_be_slow)
 
 
 cdef inline uint32_t script_code(WorkerState worker, const char *raw) noexcept:

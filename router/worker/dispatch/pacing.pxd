@@ -12,6 +12,8 @@ Contract
    They start over when the client has been idle.
 4. Replies count as time too: `reply_bytes_max` of them use up the budget. If that is small, a first
    window has fewer commands, because nothing is known about their replies.
+5. With a single shard, only the replies count. That shard can hold a slow reader's pipeline, but a
+   pause or a slot move makes it run all that it has, so it must never have much.
 """
 
 cimport cython

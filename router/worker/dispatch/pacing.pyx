@@ -82,6 +82,10 @@ cdef class Pacer:
             nanoseconds = reply_bytes * self.budget_ns // self.reply_bytes_max
         window_of(self, slot).spent_ns += nanoseconds
 
+    def forget(self):
+        """Have every client start over."""
+        self.windows.used = 0
+
     def check(self):
         """Raise AssertionError if an invariant is broken. O(clients)"""
         cdef const Window *window

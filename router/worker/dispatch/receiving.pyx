@@ -280,9 +280,9 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
         executed_of(worker, session.slot)[0] += executed_ns(part)
         if unlikely(slow_count(part)):
             worker.slow_commands[session.slot] = slow_commands(part, data)
-    elif not worker.single and worker.pacer is not None:
+    elif worker.pacer is not None:
         worker.pacer.spend(
-            session.slot, executed_ns(part),
+            session.slot, 0 if worker.single else executed_ns(part),
             part.bytes + (<size_t>BULK_BYTES_GUESS if part.flags & PART_BULK else 0))
     if unlikely(part.flags):
         if part.flags & PART_SLOW and session.pinned < 0:
@@ -317,7 +317,7 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
 
 
 cdef void pace_block(WorkerState worker, const Block *block) noexcept:
-    if worker.pacer is not None and not worker.single and block.size > BULK_BYTES_GUESS:
+    if worker.pacer is not None and block.size > BULK_BYTES_GUESS:
         worker.pacer.spend(block.slot, 0, block.size - <size_t>BULK_BYTES_GUESS)
 
 

@@ -37,6 +37,8 @@ cdef int resize(WorkerState worker, int32_t count) except -1:
     if not 0 < count <= <int32_t>SHARDS_MAX:
         raise ValueError(f"invalid shard count {count}")
     worker.shard_count = count
+    if worker.single and count > 1 and worker.pacer is not None:
+        worker.pacer.forget()       # its costs leave out the shard's time
     worker.single = count == 1
     worker.trackers.set_shards(count)
     (<Subscriptions>worker.subscriptions).sorts = count > 1
