@@ -8,6 +8,9 @@ scripts and index builds. As free memory shrinks, the level rises, and each adds
 3. REFUSE: answer -OOM to commands that need memory, and drop holders that are stalled.
 4. DROP: also drop the largest holder that still makes progress.
 
+One reader must not fill all the room, or the next holder to grow would have it dropped. So before
+HOLD_BACK, a client's unread output may be only as large as the room that is left before GIVE_BACK.
+
 The reading and the holders' reports are in shared memory, so no process waits for another. A holder
 runs this every REPORT_SECONDS while it holds anything, and after each STEP_BYTES of growth:
 
@@ -87,6 +90,7 @@ ABOVE_LIMIT_MS: Final = 1000
 (
     _LEVEL,
     _REFUSING,
+    _UNREAD_MAX,
     _READ_LEVEL,
     _PEAK_LEVEL,
     _FREE,
@@ -107,7 +111,7 @@ ABOVE_LIMIT_MS: Final = 1000
     _DROP_LEVEL,
     _FULL_KEYS,
     _FIELDS,
-) = range(22)
+) = range(23)
 _HELD, _STALLED, _DROPPABLE, _REPORTED_MS, _REPORT_FIELDS = range(5)
 
 
@@ -122,7 +126,7 @@ class Pressure:
 
     def _allocate(self) -> None:
         self.state = shared_words(_FIELDS)
-        """The level, and then whether commands that need memory are refused."""
+        """Begins with `level`, `is_refusing` and `unread_bytes_max`."""
         self._reports = shared_words(PROCESSES * len(Holder) * _REPORT_FIELDS)
         self._drops = shared_words(len(Holder))
         self._own = 0, 0  # this process's PID and number
@@ -158,6 +162,11 @@ class Pressure:
     def is_refusing(self) -> bool:
         """Whether to answer -OOM. A neighbour that fills the machine does not cause that."""
         return bool(self.state[_REFUSING])
+
+    @property
+    def unread_bytes_max(self) -> int:
+        """The unread output that holds a client back before HOLD_BACK. 0 if nobody is near it."""
+        return self.state[_UNREAD_MAX]
 
     @property
     def oom_error(self) -> bytes:
@@ -259,6 +268,7 @@ class Pressure:
         may_reuse = self._may_reuse(level, reading.own_free, unit)
         state[_LEVEL], state[_REFUSING] = level, min(level, own) >= Level.REFUSE and not may_reuse
         state[_PEAK_LEVEL] = max(state[_PEAK_LEVEL], level)
+        state[_UNREAD_MAX] = self._unread_max(reading.free, unit)
         state[_RUNS_ABOVE] = runs_above = keys_exceed or self._runs_above_limit(reading)
         state[_BINDING_FREE] = free = reading.real_free if runs_above else reading.free
         state[_DROP_LEVEL] = _level_of(free, unit, state[_DROP_LEVEL]) if runs_above else level
@@ -268,6 +278,11 @@ class Pressure:
         cost_ms = (time.thread_time() - started) * 1000
         state[_DUE_MS] = self._vitals.clock() + int(max(wait_ms, cost_ms / READING_SHARE_MAX))
         return level
+
+    def _unread_max(self, free: int, unit: int) -> int:
+        """Return 0 until clients hold half of the limit, as applying it slows large replies."""
+        most = max(free - int(THRESHOLDS[0] * unit), unit)
+        return most if self.is_enforced and 2 * self.held_bytes(Holder.CLIENTS) >= most else 0
 
     def _may_reuse(self, level: int, free: int, unit: int) -> bool:
         """Whether deleted keys have left gaps that the kernel cannot take back, but writes can."""

@@ -7,6 +7,7 @@ from protocol.native cimport unlikely
 
 cdef enum:
     LEVEL_HOLD_BACK = 2
+    UNREAD_MAX_WORD = 2     # of `PRESSURE.state`
 
 
 cdef inline const int64_t *level_in(state) except NULL:
@@ -19,3 +20,8 @@ cdef inline const int64_t *level_in(state) except NULL:
 
 cdef inline bint holds_back(const int64_t *level) noexcept nogil:
     return unlikely(level[0] >= LEVEL_HOLD_BACK)
+
+
+cdef inline bint limits_unread(const int64_t *level) noexcept nogil:
+    """Whether a client can be too far behind with reading. That may begin before HOLD_BACK."""
+    return holds_back(level) or unlikely(level[<int>UNREAD_MAX_WORD] != 0)

@@ -16,7 +16,9 @@ from sessions.buffers.output cimport (
 )
 from sessions.buffers.ring cimport Pending, ring_at, ring_has, ring_is_empty, ring_last, ring_open
 from sessions.core.client_list cimport OUTPUT_FREE_BYTES, ClientListEntry
-from sessions.core.rules cimport CLASS_NORMAL, CLASS_REPLICA, ClientRules, is_short, note_traffic
+from sessions.core.rules cimport (
+    CLASS_NORMAL, CLASS_REPLICA, ClientRules, note_traffic, unread_limit, watches_unread,
+)
 from sessions.core.state cimport (
     ATTENTION_AUTH, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED, STATE_CLOSING, STATE_THROTTLED,
     STATE_UNREAD, STATE_WAITS,
@@ -154,7 +156,7 @@ cdef class ClientOutput(ClientListEntry):
             if not self.close_over_limit() and self.rules.client_limit and self.id:
                 self.weigh()
             note_traffic(self.rules, 0)
-            if is_short(self.rules):
+            if watches_unread(self.rules):
                 self.heed_unread()
         return 0
 
@@ -166,7 +168,7 @@ cdef class ClientOutput(ClientListEntry):
         Its requests are read meanwhile, because many clients write a whole pipeline before they
         read. So once those take more memory than its replies, holding it back saves nothing.
         """
-        if (not is_short(self.rules) or self.id == 0 or self.state & STATE_CLOSED
+        if (not watches_unread(self.rules) or self.id == 0 or self.state & STATE_CLOSED
                 or self.output_class != CLASS_NORMAL or self.monitoring is not None):
             return False        # pushes do not stop when their receiver's commands do
         if not output_has_arrived(&self.output):
@@ -178,7 +180,7 @@ cdef class ClientOutput(ClientListEntry):
         while ring_has(&self.ring, sequence) and sequence != end:
             unread += output_bytes(&ring_at(&self.ring, sequence).output)
             sequence += 1
-        return unread > max(<size_t>UNREAD_BYTES_MAX, input_size(&self.input))
+        return unread > max(unread_limit(self.rules, UNREAD_BYTES_MAX), input_size(&self.input))
 
     cdef int heed_unread(self) except -1:
         """Hold the client back if it is behind. If not, or no longer, let it continue soon."""

@@ -91,13 +91,14 @@ def test_a_server_that_runs_above_its_memory_limit_keeps_a_reader(own_server: St
 
 @without_asan
 def test_the_unread_replies_of_a_lost_client_are_discarded_in_place(own_server: Start) -> None:
-    server = own_server(shards=1, workers=1, extra=LIMITED)
+    server = own_server(shards=1, workers=1)
     call(server, "SET", "page", PAGE)
-    with within_its_limit(server):
-        with server.client() as client:
-            client.send(encode("GET", "page") * 1000)
-            until(lambda: int(info(server, "memory")["mem_pressure_level"]) >= 2)
-        until(lambda: info(server, "clients")["connected_clients"] == "1")
+    with server.client() as client:
+        client.send(encode("GET", "page") * 400 + encode("SET", "done", 1), receive=False)
+        until(lambda: call(server, "EXISTS", "done") == b":1\r\n")
+        with growing_by_less_than(server, 20 * MIB):
+            client.close()
+            until(lambda: info(server, "clients")["connected_clients"] == "1")
 
 
 def count_lines(monitor: RespClient, last: bytes) -> int:

@@ -19,9 +19,10 @@ from protocol.slots import key_slot
 from tests.support import processes
 from tests.support.memory_peak import MemoryPeak, pss_bytes
 from tests.support.patience import until
-from tests.support.replicas import call, info
+from tests.support.replicas import call, follow, info
 from tests.support.resp_client import RespClient, bulk, encode
 from tests.support.servers import Shardis
+from tests.support.shardctl import shardctl
 
 MIB = 1 << 20
 OK = b"+OK\r\n"
@@ -139,6 +140,62 @@ def test_a_long_pipeline_waits_for_its_slow_reader(own_server: Start, place: str
             client.send(request * 250)
             time.sleep(0.5)
             expect(client, reply, 250, 300e6)
+
+
+@without_asan
+@pytest.mark.parametrize("place", ["one shard", "three shards", "shard port"])
+@pytest.mark.parametrize("readers", [1, 2])
+def test_slow_readers_leave_room_for_others(own_server: Start, place: str, readers: int) -> None:
+    """About 170 MB are left before the first step, and each reader asks for 400."""
+    extra = "--memory-limit", "320mb", *(CLUSTER if place == "shard port" else ())
+    server = own_server(shards=3 if place == "three shards" else 1, workers=1, extra=extra)
+    node = server.node(0) if place == "shard port" else server
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(node.client()) for _ in range(readers)]
+        clients[0].pipeline(("SET", key, PAGE) for key in "abcd")
+        for client in clients:
+            client.send(b"".join(encode("GET", key) for key in "abcd") * 500, receive=False)
+        until(lambda: int(info(server, "memory")["mem_held_clients"]) > 40 * MIB)
+        time.sleep(0.5)
+        assert info(server, "memory")["mem_pressure"] == "ample"
+        for client in clients:
+            expect(client, bulk(PAGE), 2000)
+
+
+@without_asan
+@pytest.mark.parametrize(("protection", "count"), [("yes", 250), ("no", 700)])
+def test_a_reader_within_its_share_is_not_held_back(
+    own_server: Start, protection: str, count: int
+) -> None:
+    extra = "--memory-limit", "320mb", "--memory-protection", protection
+    server = own_server(shards=1, workers=1, extra=extra)
+    call(server, "SET", "page", PAGE)
+    with server.client() as client:
+        client.send(encode("GET", "page") * count + encode("SET", "done", 1), receive=False)
+        until(lambda: call(server, "EXISTS", "done") == b":1\r\n")
+        expect(client, bulk(PAGE), count)
+
+
+@without_asan
+@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("event", ["pause", "replica", "split"])
+def test_waiting_for_commands_in_flight_does_not_drop_a_held_reader(
+    own_server: Start, shards: int, event: str
+) -> None:
+    extra = "--memory-limit", "400mb", "--repl-diskless-sync-delay", "0"
+    server = own_server(shards=shards, workers=1, extra=extra)
+    call(server, "SET", "page", PAGE)
+    with server.client() as client:
+        client.send(encode("GET", "page") * 2500, receive=False)
+        until(lambda: int(info(server, "memory")["mem_held_clients"]) > 80 * MIB)
+        if event == "pause":
+            assert call(server, "CLIENT", "PAUSE", 50) == OK
+        elif event == "replica":
+            follow(own_server(shards=1, workers=1), server)
+        else:
+            assert shardctl(server, "shards", "add", "--yes").returncode == 0
+        time.sleep(0.5)
+        expect(client, bulk(PAGE), 2500)
 
 
 @without_asan

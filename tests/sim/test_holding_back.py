@@ -20,13 +20,14 @@ CALM = Options(workers=1, clients=0, deaths=0, hang_ups=0)
 PAGE = b"p" * 50_000
 COUNT = 100
 HELD_BYTES_MAX = 1 << 20
+UNREAD_MAX = 2  # its place in PRESSURE.state
 
 
 @pytest.fixture(autouse=True)
 def short_memory() -> Iterator[None]:
     PRESSURE.state[0] = Level.HOLD_BACK
     yield
-    PRESSURE.state[0] = Level.AMPLE
+    PRESSURE.state[0], PRESSURE.state[UNREAD_MAX] = Level.AMPLE, 0
 
 
 class Reader(Connection):
@@ -71,7 +72,7 @@ def stall(world, *calls):
 
 def hold_in_shard(world):
     """Return a client whose pipeline a shard has begun, and then held. It ends with INCR D."""
-    world.workers[0].host.dispatcher.pacer = None  # one run, as for a single shard
+    world.workers[0].host.dispatcher.pacer = None  # one run, as after small replies
     reader = stall(world, *[("GET", A)] * COUNT, ("INCR", D))
     assert reader.session.is_held_in_shard
     assert direct(world, "GET", D) is None
@@ -105,6 +106,15 @@ def test_nobody_is_held_back_while_there_is_room(level):
     reader = stall(world, *[("GET", A)] * COUNT, ("INCR", D))
     assert direct(world, "GET", D) == b"1"
     assert not reader.session.is_held_back
+
+
+@pytest.mark.parametrize(("count", "is_held"), [(19, False), (20, True)])
+def test_much_unread_output_holds_a_client_back_while_there_is_room(count, is_held):
+    PRESSURE.state[0], PRESSURE.state[UNREAD_MAX] = Level.AMPLE, 20 * len(PAGE)
+    world = start()
+    reader = stall(world, *[("GET", A)] * count).send(("INCR", D))
+    rest(world)
+    assert (direct(world, "GET", D) is None) == reader.session.is_held_back == is_held
 
 
 @pytest.mark.parametrize(("count", "is_held"), [(5, False), (6, True)])
@@ -213,4 +223,6 @@ def test_every_client_gets_what_the_model_says_as_the_pressure_comes_and_goes(de
         PRESSURE.state[0] = Level.HOLD_BACK
         for level in (Level.AMPLE, Level.HOLD_BACK) * (seed % 4):
             world.at_random(lambda level=level: PRESSURE.state.__setitem__(0, level))
+        for most in (100, 0, 1 << 20) * (seed % 3):
+            world.at_random(lambda most=most: PRESSURE.state.__setitem__(UNREAD_MAX, most))
         world.run()

@@ -12,7 +12,7 @@ from libc.string cimport memcpy, memset
 from actors.ipc.loans cimport LOANS_MAX, Loan, Loans, loans_add, loans_release
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from actors.ipc.pieces cimport Joiner, release_pages
-from actors.ipc.pressure_level cimport holds_back, level_in
+from actors.ipc.pressure_level cimport holds_back, level_in, limits_unread
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
@@ -284,7 +284,7 @@ cdef int send_served(Answers answers) except -1:
 
 cdef inline bint must_hold(Answers answers) noexcept:
     """Whether to hold the client whose reply has filled the message."""
-    return (holds_back(answers.level) and may_defer(&answers.run)
+    return (limits_unread(answers.level) and may_defer(&answers.run)
             and answers.runner.timeline is not None)
 
 
