@@ -25,7 +25,7 @@ from tests.integration.test_client_memory import (
     without_asan,
 )
 from tests.support import processes
-from tests.support.memory_peak import pss_bytes
+from tests.support.memory_peak import HEAP, pss_bytes
 from tests.support.patience import until
 from tests.support.replicas import call, info
 from tests.support.resp_client import RespClient, bulk, encode
@@ -116,13 +116,13 @@ def test_a_monitor_that_reads_gets_every_line_of_a_burst(own_server: Start, work
     server = own_server(shards=1, workers=workers)
     with server.client(60) as monitor, server.client(60) as writer, ThreadPoolExecutor() as pool:
         assert monitor.call("MONITOR") == OK
-        idle = processes.memory_bytes([server.pid], "Pss")
+        idle = processes.memory_bytes([server.pid], HEAP)
         lines = pool.submit(count_lines, monitor, b'"end"\r\n')
         writer.pipeline([("SET", "key", bytes(200_000))] * 300)  # 240 MB of lines
         writer.call("ECHO", "end")
         assert lines.result() == 301
     call(server, "PING")
-    until(lambda: processes.memory_bytes([server.pid], "Pss") < idle + 8 * MIB)
+    until(lambda: processes.memory_bytes([server.pid], HEAP) < idle + 8 * MIB)
 
 
 def test_clients_do_not_wait_for_a_router_that_fetches_no_lines(own_server: Start) -> None:

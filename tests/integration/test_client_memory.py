@@ -17,7 +17,7 @@ import pytest
 
 from protocol.slots import key_slot
 from tests.support import processes
-from tests.support.memory_peak import MemoryPeak, pss_bytes
+from tests.support.memory_peak import HEAP, MemoryPeak, pss_bytes
 from tests.support.patience import until
 from tests.support.replicas import call, follow, info
 from tests.support.resp_client import RespClient, bulk, encode
@@ -41,8 +41,9 @@ Start = Callable[..., Shardis]
 
 @contextlib.contextmanager
 def growing_by_less_than(server: Shardis, size: int) -> Iterator[None]:
-    with MemoryPeak(server.pid) as memory:
+    with MemoryPeak(server.pid, HEAP) as memory:
         before = memory.current_bytes()
+        assert before
         yield
         assert HAS_ASAN or (memory.peak_bytes() - before) / MIB < size / MIB
 

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support import processes, timings
+from tests.support.memory_peak import HEAP
 from tests.support.prober import latencies
 from tests.support.servers import Configuration, ServerPool, Shardis
 from tests.support.soak import scaled
@@ -34,7 +35,7 @@ def bytes_each(server: Shardis, count: int, most: int, *, used: bool) -> float:
         client.close()
     time.sleep(1.0)
     pids = server.pids()
-    before = processes.memory_bytes(pids, "Pss")
+    before = processes.memory_bytes(pids, HEAP)
     with ExitStack() as stack:
         for number in range(count):
             client = stack.enter_context(server.client(timeout=60.0))
@@ -43,7 +44,7 @@ def bytes_each(server: Shardis, count: int, most: int, *, used: bool) -> float:
                 client.pipeline([("GET", "k")] * 60)
         # The server frees an idle client's buffers only after a delay.
         deadline = time.monotonic() + SETTLED_SECONDS
-        while (after := processes.memory_bytes(pids, "Pss")) >= before + count * most:
+        while (after := processes.memory_bytes(pids, HEAP)) >= before + count * most:
             if time.monotonic() > deadline:
                 break
             time.sleep(0.2)

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from protocol.errors import CONTAINER_FULL
-from tests.support.memory_peak import MemoryPeak
+from tests.support.memory_peak import HEAP, MemoryPeak
 from tests.support.patience import until
 from tests.support.replicas import await_sync, info
 
@@ -190,7 +190,7 @@ def test_the_garbage_of_a_finished_script_does_not_keep_memory_short(own_server,
     script = """for _, key in ipairs(KEYS) do redis.call('get', key) end
     local texts = {} for n = 1, 400 do texts[n] = n .. string.rep('x', 100000) end return #texts"""
     server = start(own_server, limit=2 * LIMIT)
-    with server.client(60) as client, MemoryPeak(server.pid) as memory:
+    with server.client(60) as client, MemoryPeak(server.pid, HEAP) as memory:
         before = memory.current_bytes()
         assert client.call("EVAL", script, len(keys), *keys) == b":400\r\n"
         assert int(info(server, "memory")["used_memory_lua"]) < 8 << 20

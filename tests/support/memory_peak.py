@@ -24,6 +24,8 @@ SAMPLE_SECONDS = 0.005
 REFRESH_SECONDS = 0.25
 """How long the list of processes, and the share of their pages that they have in common, hold."""
 RESOLUTION_BYTES = 1 << 20
+HEAP = "Pss_Anon"
+"""For growth. The share of mapped code moves by 10 MB as other tests' servers come and go."""
 
 
 def pss_bytes(pid: int) -> int:
@@ -67,8 +69,8 @@ class MemoryPeak:
     suggests a new peak. Every reported value is a real reading of the PSS.
     """
 
-    def __init__(self, pid: int) -> None:
-        self._pid = pid
+    def __init__(self, pid: int, field: str = "Pss") -> None:
+        self._pid, self._field = pid, field
         self._pids: list[int] = []
         self._peak = 0
         self.moment = Moment(time.time(), {})  # of the peak
@@ -112,7 +114,7 @@ class MemoryPeak:
         with self._lock:
             pids = self._pids
             rss = _rss_bytes(pids)
-            sizes = {pid: processes.memory_bytes([pid], "Pss") for pid in pids}
+            sizes = {pid: processes.memory_bytes([pid], self._field) for pid in pids}
             pss = sum(sizes.values())
             # The smaller RSS errs towards another reading, not towards a missed peak.
             self._rss_excess = min(rss, _rss_bytes(pids)) - pss
