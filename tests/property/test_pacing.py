@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from router.worker.dispatch.pacing import Pacer
 
 BUDGET_NS = 12_000_000
@@ -43,6 +45,17 @@ def test_a_window_that_is_not_used_does_not_grow():
     for _ in range(20):
         window(pacer, 1000, at_most=2)
     assert window(pacer, 1000) == 8
+
+
+@pytest.mark.parametrize(("has_one_shard", "count"), [(True, 128), (False, 2)])
+def test_a_first_window_shrinks_with_the_room_only_for_several_shards(has_one_shard, count):
+    pacer = Pacer()
+    pacer.reply_bytes_max = 512 << 10
+    pacer.begin(0, 1, 0, has_one_shard)
+    for _ in range(count):
+        assert not pacer.is_full(0)
+        pacer.charge(0, 0, False)
+    assert pacer.is_full(0)
 
 
 def test_forgotten_costs_start_over():

@@ -75,7 +75,7 @@ cdef inline bint is_paced(WorkerState worker, Session session) noexcept:
 cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
     """Stop a client whose window is full, until all its requests are answered."""
     if worker.run_shard < 0 and ring_is_empty(&session.ring):
-        worker.pacer.begin(session.slot, session.id, worker.now_ms)
+        worker.pacer.begin(session.slot, session.id, worker.now_ms, worker.single)
     elif unlikely(worker.pacer.is_full(session.slot)):
         session.sent_bulk = True    # nothing follows the open run, so its shard may defer it
         worker.finish(session)

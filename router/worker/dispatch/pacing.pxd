@@ -12,8 +12,8 @@ Contract
    They start over when the client has been idle.
 4. Replies count as time too: `reply_bytes_max` of them use up the budget. If that is small, a first
    window has fewer commands, because nothing is known about their replies.
-5. With a single shard, only the replies count. That shard can hold a slow reader's pipeline, but a
-   pause or a slot move makes it run all that it has, so it must never have much.
+5. With a single shard, only the replies count, and a first window keeps its size. That shard can
+   hold a slow reader's pipeline, but a pause or a slot move makes it run all that it has.
 """
 
 cimport cython
@@ -40,7 +40,8 @@ cdef class Pacer:
     cdef public size_t reply_bytes_max
     cdef Buffer windows         # Window, by session slot
 
-    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms) noexcept
+    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms,
+                     bint has_one_shard=*) noexcept
     cpdef bint is_full(self, uint32_t slot) noexcept
     # `code` tells commands apart.
     cpdef void charge(self, uint32_t slot, uint32_t code, bint may_be_slow) noexcept

@@ -17,8 +17,9 @@ cdef enum:
     FIRST_REPLY_BYTES = 192 << 10   # assumed for each command of a first window
 
 
-cdef void start_over(Pacer pacer, Window *window) noexcept:
-    cdef size_t fitting = max(pacer.reply_bytes_max // <size_t>FIRST_REPLY_BYTES, <size_t>1)
+cdef void start_over(Pacer pacer, Window *window, bint has_one_shard) noexcept:
+    cdef size_t fitting = <size_t>FIRST_SIMPLE_COMMANDS if has_one_shard else max(
+        pacer.reply_bytes_max // <size_t>FIRST_REPLY_BYTES, <size_t>1)
     cdef int kind
     for kind in range(<int>KINDS):
         window.cost_ns[kind] = pacer.budget_ns // <uint32_t>min(fitting, <size_t>(
@@ -28,7 +29,7 @@ cdef void start_over(Pacer pacer, Window *window) noexcept:
 cdef void add_window(Pacer pacer) noexcept:
     cdef Window *window = <Window *>buffer_reserve(&pacer.windows, sizeof(Window))
     memset(window, 0, sizeof(Window))
-    start_over(pacer, window)
+    start_over(pacer, window, False)
     pacer.windows.used += sizeof(Window)
 
 
@@ -58,11 +59,12 @@ cdef class Pacer:
     def __dealloc__(self):
         buffer_free(&self.windows)
 
-    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms) noexcept:
+    cpdef void begin(self, uint32_t slot, uint64_t client_id, int64_t now_ms,
+                     bint has_one_shard=False) noexcept:
         cdef Window *window = window_of(self, slot)
         cdef bint was_full = window.charged_ns >= self.budget_ns
         if window.client_id != client_id or (now_ms - window.begun_ms > IDLE_MS and not was_full):
-            start_over(self, window)
+            start_over(self, window, has_one_shard)
         elif was_full or 0 < window.charged_ns < window.spent_ns:
             scale_costs(self, window)
         window.client_id, window.begun_ms = client_id, now_ms
