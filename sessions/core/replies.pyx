@@ -17,7 +17,7 @@ from sessions.buffers.output cimport (
 from sessions.buffers.ring cimport Pending, ring_at, ring_has, ring_is_empty, ring_last, ring_open
 from sessions.core.client_list cimport OUTPUT_FREE_BYTES, ClientListEntry
 from sessions.core.rules cimport (
-    CLASS_NORMAL, CLASS_REPLICA, ClientRules, note_traffic, unread_limit, watches_unread,
+    CLASS_NORMAL, CLASS_REPLICA, ClientRules, is_short, note_traffic, unread_limit, watches_unread,
 )
 from sessions.core.state cimport (
     ATTENTION_AUTH, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED, STATE_CLOSING, STATE_THROTTLED,
@@ -29,6 +29,7 @@ cdef enum:
     OUTPUT_UNAUTHENTICATED_BYTES_MAX = 1024
     OUTPUT_UNCHECKED_BYTES_MAX = 65536  # of replies made here between two looks at the limits
     UNREAD_BYTES_MAX = 256 << 10        # while memory is short, a client with more is held back
+    EARLY_INPUT_BYTES_MAX = 1 << 20     # before that, a client with more waiting input never is
 
 
 @cython.no_gc_clear
@@ -171,6 +172,8 @@ cdef class ClientOutput(ClientListEntry):
         if (not watches_unread(self.rules) or self.id == 0 or self.state & STATE_CLOSED
                 or self.output_class != CLASS_NORMAL or self.monitoring is not None):
             return False        # pushes do not stop when their receiver's commands do
+        if not is_short(self.rules) and input_size(&self.input) > <size_t>EARLY_INPUT_BYTES_MAX:
+            return False        # it may still be writing, and its requests would pile up
         if not output_has_arrived(&self.output):
             return True
         cdef size_t unread = output_bytes(&self.output)

@@ -212,6 +212,19 @@ def test_a_client_may_write_its_whole_pipeline_before_it_reads(own_server: Start
 
 
 @without_asan
+@pytest.mark.parametrize("shards", [1, 2])
+def test_writes_behind_replies_that_fit_do_not_pile_up(own_server: Start, shards: int) -> None:
+    server = own_server(shards=shards, workers=1, extra=("--memory-limit", "400mb"))
+    call(server, "SET", "page", PAGE)
+    with server.client(60) as client, growing_by_less_than(server, 230 * MIB):
+        client.socket.sendall(encode("GET", "page") * 800)
+        for _ in range(150):
+            client.send(encode("SET", "other", PAGE) * 10, receive=False)
+        expect(client, bulk(PAGE), 800)
+        expect(client, OK, 1500)
+
+
+@without_asan
 @pytest.mark.parametrize("size", [1000, 100_000])
 def test_a_message_for_many_subscribers_is_held_and_counted_once(
     own_server: Start, size: int
