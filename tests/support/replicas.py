@@ -9,7 +9,7 @@ import signal
 from collections.abc import Iterator
 from typing import Final
 
-from tests.support.patience import until
+from tests.support.patience import attempts, until
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration, Server, Shardis
 
@@ -47,17 +47,25 @@ def await_info(server: Server, section: str = "replication", **fields: object) -
 
 
 def await_sync(primary: Server, replica: Server) -> None:
-    """Wait until the replica has caught up, and check that the data is equal."""
+    """Wait until the replica has caught up, and check that the data is equal.
 
-    def has_caught_up() -> bool:
+    A primary evicts and expires keys by itself, so digests are comparable only if its offset has
+    not moved while they were computed.
+    """
+
+    def common_offset() -> str | None:
         ours, theirs = info(primary), info(replica)
         names = "master_replid", "master_repl_offset"
         is_up = theirs["master_link_status"] == "up"
         is_listed = any(f"port={replica.port},state=online" in line for line in ours.values())
-        return is_up and is_listed and all(ours[name] == theirs[name] for name in names)
+        has_caught_up = is_up and is_listed and all(ours[name] == theirs[name] for name in names)
+        return ours["master_repl_offset"] if has_caught_up else None
 
-    until(has_caught_up)
-    assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
+    for _ in attempts(what="the primary keeps changing"):
+        offset = until(common_offset)
+        if call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST"):
+            return
+        assert info(primary)["master_repl_offset"] != offset, f"the data differs at offset {offset}"
 
 
 def follow(replica: Server, primary: Server) -> None:
