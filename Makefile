@@ -40,7 +40,7 @@ ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build probes serve man docs reference release constraints image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
-.PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel test-kernel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
+.PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel test-kernel test-upgrade check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 define HELP
 build             Compile the extensions, after installing what they need into .venv
@@ -53,6 +53,7 @@ test-extended     Run the tests of tools, third-party libraries, the browser and
 test-distributed  Run the longer replication, Sentinel and cluster tests
 test-wheel        Install and start wheels with the newest Python and the oldest dependencies
 test-kernel       Run the server under a real kernel and systemd, in an emulated machine
+test-upgrade      Run the live and rolling upgrades from the last release, or the version in FROM
 soak              Run every test at full length, for several hours
 asan              Run tests under AddressSanitizer and UBSan: asan-unit, then asan-server
 debug             Run tests on a build with assertions
@@ -161,6 +162,12 @@ test-wheel: $(PROBES) .stamps/test
 # Needs root on Debian, and qemu-system-x86.
 test-kernel: $(PROBES) .stamps/test
 	@$(PY) -m pytest -n 0 -v -m slow $(if $(filter tests,$(TESTS)),tests/kernel/test_kernel.py,$(TESTS)) $(ARGS)
+
+test-upgrade: TESTERS = 2
+test-upgrade: $(PROBES) .stamps/test oracles
+	@version=$$($(PY) -m tests.support.releases $(FROM)) && \
+	    $(PY) -m pytest $(SHARED) -v -m slow -k $$version tests/group/test_upgrade.py \
+	    tests/sentinel/test_rolling_upgrade.py tests/integration/test_upgrade_from_release.py $(ARGS)
 
 soak: $(PROBES) .stamps/test oracles
 	@SHARDIS_EXAMPLES=soak $(PY) -m pytest -m "" --timeout=7200 $(TESTS) $(ARGS)

@@ -10,6 +10,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Callable, Generator, Iterator
+from pathlib import Path
 from typing import Any
 
 import hypothesis
@@ -18,7 +19,7 @@ from hypothesis.internal.conjecture import providers
 
 from scripts import oracles
 from shards.memory.allocation import live_blocks
-from tests.support import suites
+from tests.support import releases, suites
 from tests.support.certificates import HAS_OPENSSL
 from tests.support.launcher import LAUNCHER
 from tests.support.notes import LEAKS, ORACLE_ENDS, SANITIZER_REPORTS
@@ -269,6 +270,15 @@ def own_server() -> Iterator[Callable[..., Shardis]]:
     yield start
     for server in started:
         server.kill()
+
+
+@pytest.fixture
+def released(release: str) -> Path:
+    """The built tree of the version in the test's `release` parameter.
+
+    The first build outlasts a test's timeout, so mark the test with `timeout(func_only=True)`.
+    """
+    return releases.built_tree(release)
 
 
 @pytest.fixture

@@ -1,42 +1,17 @@
-"""Tests upgrading a Sentinel group from releases 0.3.0, 0.4.0 and 0.6.0 while clients write to it.
+"""Tests upgrading a Sentinel group from earlier releases while clients write to it.
 
-After an upgrade from 0.3.0, min-sync-replicas is turned on. The releases are built from the git
-history, unless SHARDIS_GROUP_RELEASE (0.3.0), SHARDIS_GROUP_RELEASE_0_4, or _0_6 to _0_8 names a
-built tree.
+After an upgrade from 0.3.0, min-sync-replicas is turned on.
 """
 
 from __future__ import annotations
-
-import os
-from pathlib import Path
 
 import pytest
 
 from tests.group.machines import PORT, TREE, poll
 from tests.group.trials import trial
-from tests.integration.test_upgrade_from_release import build
+from tests.support.releases import since
 
-pytestmark = [pytest.mark.distributed, pytest.mark.slow]
-RELEASE = "a2248a83"
-RECENT = {"0_6": "572bbd0a", "0_7": "2e062fa36", "0_8": "b88a08954"}
-
-
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    built = os.environ.get("SHARDIS_GROUP_RELEASE")
-    return Path(built) if built else build(RELEASE, tmp_path_factory.mktemp("released"))
-
-
-@pytest.fixture(scope="module")
-def released_0_4(tmp_path_factory):
-    built = os.environ.get("SHARDIS_GROUP_RELEASE_0_4")
-    return Path(built) if built else build("e6da64d3", tmp_path_factory.mktemp("released"))
-
-
-@pytest.fixture(scope="module", params=RECENT)
-def recent(request, tmp_path_factory):
-    built = os.environ.get(f"SHARDIS_GROUP_RELEASE_{request.param}")
-    return Path(built) if built else build(RECENT[request.param], tmp_path_factory.mktemp("tree"))
+pytestmark = [pytest.mark.distributed, pytest.mark.slow, pytest.mark.timeout(func_only=True)]
 
 
 def restart(run, machine):
@@ -57,6 +32,7 @@ def upgrade_live(run, machine):
     run.group.shardctl("config", "rewrite", on=machine)
 
 
+@pytest.mark.parametrize("release", ["0.3.0"])
 def test_the_configuration_is_shared_among_the_upgraded_members(tmp_path, released):
     def has_changes(machine):
         users, hz = machine.ask("ACL", "USERS"), machine.ask("CONFIG", "GET", "hz")[1]
@@ -84,6 +60,7 @@ def test_the_configuration_is_shared_among_the_upgraded_members(tmp_path, releas
 
 @pytest.mark.parametrize("upgrade", [restart, upgrade_live])
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0)], ids=["primary_first", "primary_last"])
+@pytest.mark.parametrize("release", ["0.3.0"])
 def test_a_rolling_upgrade_turns_the_directive_on(tmp_path, released, upgrade, order):
     with trial(tmp_path, is_sync=False, tree=released) as run:
         for machine in (run.group.machines[at] for at in order):
@@ -104,11 +81,12 @@ def test_a_rolling_upgrade_turns_the_directive_on(tmp_path, released, upgrade, o
 @pytest.mark.parametrize(
     ("upgrade", "order"), [(restart, (0, 1, 2)), (upgrade_live, (2, 1, 0))], ids=["restart", "live"]
 )
-def test_a_group_of_0_4_keeps_its_guarantee_and_gets_one_id(tmp_path, released_0_4, upgrade, order):
+@pytest.mark.parametrize("release", ["0.4.0"])
+def test_a_group_of_0_4_keeps_its_guarantee_and_gets_one_id(tmp_path, released, upgrade, order):
     def ids():
         return {one.info().get("group_id") for one in run.group.machines}
 
-    with trial(tmp_path, tree=released_0_4) as run:
+    with trial(tmp_path, tree=released) as run:
         assert ids() == {None}
         for count, machine in enumerate(run.group.machines[at] for at in order):
             run.note(f"upgrade {machine}, with primary {run.primary}")
@@ -128,8 +106,9 @@ def test_a_group_of_0_4_keeps_its_guarantee_and_gets_one_id(tmp_path, released_0
 @pytest.mark.parametrize(
     ("upgrade", "order"), [(restart, (0, 1, 2)), (upgrade_live, (2, 1, 0))], ids=["restart", "live"]
 )
-def test_a_recent_group_keeps_its_guarantee_and_its_id(tmp_path, recent, upgrade, order):
-    with trial(tmp_path, tree=recent) as run:
+@pytest.mark.parametrize("release", since("0.6.0"))
+def test_a_recent_group_keeps_its_guarantee_and_its_id(tmp_path, released, upgrade, order):
+    with trial(tmp_path, tree=released) as run:
         group_id = run.primary.info()["group_id"]
         for count, machine in enumerate(run.group.machines[at] for at in order):
             run.note(f"upgrade {machine}, with primary {run.primary}")

@@ -1,33 +1,23 @@
-"""Live upgrades from real releases, by the steps in docs/guide/upgrade.md.
-
-They are built from the git history, unless SHARDIS_UPGRADE_FROM names a built source tree.
-"""
+"""Live upgrades from real releases, by the steps in docs/guide/upgrade.md."""
 
 import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.integration.test_search_memory import ALTER, LARGE, STOPPED, query, rewrite_aof, used
 from tests.support.migrations import run
 from tests.support.patience import until
+from tests.support.releases import since
 from tests.support.replicas import OK, call, restart
 from tests.support.search import CREATE, search
 from tests.support.servers import ROOT, Configuration, Shardis, free_port
 from tests.support.shardctl import as_json
 
-pytestmark = pytest.mark.slow
-RELEASES = {
-    "0.2.0": "ba646343",
-    "0.4.0": "e6da64d3",
-    "0.5.0": "a2d881f3",
-    "0.6.0": "572bbd0a",
-    "0.7.0": "2e062fa36",
-    "0.8.0": "b88a08954",
-}
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(func_only=True)]
+RELEASES = ["0.2.0", *since("0.4.0")]
 SERVER = """#!{python}
 import os, sys
 sys.path.insert(0, {tree!r})
@@ -54,20 +44,6 @@ async def relieve(self):
     os._exit(1)
 Predecessor.relieve = relieve
 """
-
-
-def build(commit, tree):
-    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
-    subprocess.run(["tar", "x"], input=archive, cwd=tree, check=True)
-    subprocess.run([sys.executable, "setup.py", "-q", "build_ext", "-i"], cwd=tree, check=True)
-    return tree
-
-
-@pytest.fixture(scope="module", params=RELEASES)
-def released(request, tmp_path_factory):
-    built = os.environ.get("SHARDIS_UPGRADE_FROM")
-    commit = RELEASES[request.param]
-    return Path(built) if built else build(commit, tmp_path_factory.mktemp("released"))
 
 
 def install(script, tree, patch=""):
@@ -107,6 +83,7 @@ def upgrade(server, code):
     return outcome
 
 
+@pytest.mark.parametrize("release", RELEASES)
 def test_an_upgrade_into_a_new_environment_rolls_back_and_then_succeeds(server, tmp_path):
     (tmp_path / "old-server").write_text(FORWARDER.format(new=str(tmp_path / "new-server")))
     install(tmp_path / "new-server", ROOT, DIES_ONCE_LOADED)
@@ -119,7 +96,7 @@ def test_an_upgrade_into_a_new_environment_rolls_back_and_then_succeeds(server, 
     assert upgrade(server, 0)["state"] == "done"
 
 
-@pytest.mark.parametrize("released", ["0.2.0"], indirect=True, scope="module")
+@pytest.mark.parametrize("release", ["0.2.0"])
 @pytest.mark.parametrize("server", ["yes"], indirect=True)
 def test_the_release_reads_the_aof_until_the_upgrade_commits_and_then_refuses_it(
     server, released, tmp_path
@@ -144,13 +121,14 @@ def test_the_release_reads_the_aof_until_the_upgrade_commits_and_then_refuses_it
         assert b"needs a newer version of shardis" in old.stdout + old.stderr
 
 
+@pytest.mark.parametrize("release", RELEASES)
 def test_an_upgrade_in_place_succeeds(server, tmp_path):
     (tmp_path / "installed").unlink()
     (tmp_path / "installed").symlink_to(ROOT)
     assert upgrade(server, 0)["pid"] != server.pid
 
 
-@pytest.mark.parametrize("released", ["0.6.0"], indirect=True, scope="module")
+@pytest.mark.parametrize("release", ["0.6.0"])
 @pytest.mark.parametrize("shards", [1, 3])
 @pytest.mark.parametrize("aof", ["yes", "no"], ids=["aof", "snapshots"])
 def test_search_indexes_survive_a_downgrade(own_server, released, tmp_path, shards, aof):

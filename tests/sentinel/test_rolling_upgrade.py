@@ -1,41 +1,33 @@
-"""A group of an earlier release keeps its shared configuration through a rolling upgrade, and back.
-
-That release is built from the git history, unless SHARDIS_GROUP_RELEASE_0_5 to _0_8 names a
-built tree.
-"""
+"""A group of an earlier release keeps its shared configuration in a rolling upgrade, and back."""
 
 from __future__ import annotations
 
-import os
 import sys
 
 import pytest
 
-from tests.integration.test_upgrade_from_release import build
 from tests.sentinel.fleet import Fleet, Process
 from tests.sentinel.groups import Group, wipe
 from tests.sentinel.test_shared_config import ON, info, logs_in, settle
+from tests.support.releases import since
 
-pytestmark = [pytest.mark.distributed, pytest.mark.slow]
-RELEASES = {"0_5": "a2d881f3", "0_6": "572bbd0a", "0_7": "2e062fa36", "0_8": "b88a08954"}
+pytestmark = [pytest.mark.distributed, pytest.mark.slow, pytest.mark.timeout(func_only=True)]
 
 
 @pytest.fixture
-def upgraded(release, tmp_path, monkeypatch):
-    """The set of servers that run this tree at their next start. The others run `release`."""
-    commit = RELEASES[release]
-    tree = os.environ.get(f"SHARDIS_GROUP_RELEASE_{release}") or build(commit, tmp_path)
+def upgraded(released, monkeypatch):
+    """The set of servers that run this tree at their next start. The others run the release."""
     current, upgraded = Process.command, set()
 
     def command(one):
-        old = ["env", f"PYTHONPATH={tree}", sys.executable, "-m", "shardis", str(one.file)]
+        old = ["env", f"PYTHONPATH={released}", sys.executable, "-m", "shardis", str(one.file)]
         return current(one) if one.is_sentinel or one in upgraded else old
 
     monkeypatch.setattr(Process, "command", command)
     return upgraded
 
 
-@pytest.mark.parametrize("release", ["0_6"])
+@pytest.mark.parametrize("release", ["0.6.0"])
 def test_a_user_that_0_6_0_took_from_the_files_goes_with_the_upgrade(upgraded):
     def roll(change):
         for server in settle(group)[::-1]:
@@ -65,7 +57,7 @@ def test_a_user_that_0_6_0_took_from_the_files_goes_with_the_upgrade(upgraded):
         assert all(logs_in(one, "app", "a") for one in group.servers)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", since("0.5.0"))
 def test_an_edit_that_comes_with_the_upgrade_survives_a_downgrade(upgraded):
     def restart(server, line=""):
         server.process.terminate()
