@@ -29,6 +29,8 @@ from sessions.stats.feed import merge
 
 ROUND_SECONDS: Final = 0.001
 """The pause between rounds, which lets lines be processed in batches."""
+REST_BYTES_MAX: Final = 1 << 20
+"""With more lines that await another process's older ones, only that process is asked."""
 TRIMMED_BYTES_MIN: Final = 4 << 20
 """After so many bytes of lines, free pages are returned if MONITOR ends or memory is short."""
 
@@ -46,6 +48,7 @@ class MonitorFeed:
         self.viewers: set[Child] = set()  # processes with MONITOR clients
         self.begun = 0  # the number of MONITOR commands so far
         self._rest = b""  # merged lines from after the start of the last round
+        self._ahead: dict[Child, int] = {}  # their sources, and until when each has been fetched
         self._late: list[tuple[Child, Any]] = []  # replies that arrived after their round
         self._account = MemoryAccount(Holder.CLIENTS)
         self._untrimmed = 0
@@ -88,11 +91,15 @@ class MonitorFeed:
             return_free_pages()
 
     async def _round(self) -> None:
-        until_ns = time.monotonic_ns()
+        started_ns = time.monotonic_ns()
+        fetched = self._ahead if len(self._rest) > REST_BYTES_MAX else {}
         begun = self.begun
         sources = [self._rest]
         lost = False
-        hearing = [one for one in self.supervisor.everyone if not self.supervisor.is_deaf(one)]
+        asked = (one for one in self.supervisor.everyone if one not in fetched)
+        hearing = [one for one in asked if not self.supervisor.is_deaf(one)]
+        if fetched:
+            self.due.set()
         answers = await self.supervisor.ask(
             hearing, {"op": "feed-take"}, patient=False, late=self._take_late
         )
@@ -105,9 +112,11 @@ class MonitorFeed:
             if rest is not None:
                 sources.append(lines + rest)
             lost |= overrun or rest is None
+            fetched[process] = complete_until_ns or started_ns
             if complete_until_ns:  # the process has more lines
-                until_ns = min(until_ns, complete_until_ns)
                 self.due.set()
+        until_ns = min([started_ns, *fetched.values()])
+        self._ahead = {one: at for one, at in fetched.items() if at > until_ns}
         lines, self._rest = merge(sources, until_ns)
         self._untrimmed += len(lines)
         sources.clear()

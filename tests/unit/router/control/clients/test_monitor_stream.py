@@ -157,3 +157,25 @@ def test_a_repeated_monitor_command_gets_no_reply_and_does_not_ask_the_router() 
 
     replies = [asyncio.run(monitors.begin(client, ask)) for _ in range(2)]
     assert (replies, asked, monitors.clients) == ([b"+OK\r\n", b""], [True], [client])
+
+
+def test_lines_do_not_pile_up_in_the_router_behind_a_process_with_older_ones() -> None:
+    behind, ahead = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
+    client: Any = Client()
+    behind.clients.append(client)
+    feed = MonitorFeed(Processes(behind, ahead))  # type: ignore[arg-type]
+    values = [b"%02d" % n * (1 << 19) for n in range(20)]
+
+    async def scenario() -> None:
+        feed.on = True
+        feed.viewers.add(behind)  # type: ignore[arg-type]
+        for n, value in enumerate(values):
+            note(behind if n < 10 else ahead, value)
+        feed.due.set()
+        while feed.due.is_set():
+            feed.due.clear()
+            await feed._round()
+            assert len(feed._rest) < 3 * len(values[0])
+
+    asyncio.run(scenario())
+    assert shown(client) == [b'"%b"' % value for value in values]
