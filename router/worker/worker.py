@@ -479,6 +479,7 @@ class Worker(Host):
             # Poll, because an event would add work to the hot path for a one-time wait.
             await asyncio.sleep(SHUTDOWN_POLL_SECONDS)
         self.reactor.on_more = None  # the event loop will not run again
+        self.reactor.flush_sessions()
         self.connections.flush_before_exit()
         self.loop.call_soon(os._exit, 0)
 

@@ -27,6 +27,8 @@ from sessions.net.reactor import Reactor
 from sessions.net.tls_acceptor import TlsAcceptor
 from sessions.stats.disconnections import DISCONNECTIONS
 
+AMPLE_BYTES: Final = 256 << 20
+"""With more room before a shortage, sockets take as much unsent output as the kernel allows."""
 SWEEP_SECONDS_MIN: Final = 0.05
 """The minimum interval between client sweeps, however often the cron runs."""
 
@@ -62,6 +64,7 @@ class Connections:
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
         self.memory = ClientMemory(dispatcher, reactor.intake, loop, schedule_flush)
+        self._limits_sockets = False
         self.swept_at = time.monotonic()
 
     # Listening
@@ -134,8 +137,7 @@ class Connections:
 
         Call this several times a second, so that each client is visited once a second.
         """
-        budget = max(self._share_of_room(Level.GIVE_BACK), PRESSURE.unit_bytes // 4)
-        self.reactor.share_unsent(budget if PRESSURE.is_enforced else 0)
+        self._limit_sockets()
         now = time.monotonic()
         elapsed = now - self.swept_at
         if elapsed < SWEEP_SECONDS_MIN:
@@ -150,9 +152,15 @@ class Connections:
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()
 
+    def _limit_sockets(self) -> None:
+        """The kernel's buffers must not fill the room between two sweeps."""
+        ample = AMPLE_BYTES * 5 // 4 if self._limits_sockets else AMPLE_BYTES  # hysteresis
+        self._limits_sockets = PRESSURE.is_enforced and PRESSURE.room_until(Level.GIVE_BACK) < ample
+        budget = max(self._share_of_room(Level.GIVE_BACK), PRESSURE.unit_bytes // 4)
+        self.reactor.share_unsent(budget if self._limits_sockets else 0)
+
     def flush_before_exit(self) -> None:
         """Hand the clients' remaining output to the kernel, which delivers it after the exit."""
-        self.reactor.flush_sessions()
         self.reactor.flush_before_exit(self._share_of_room(Level.DROP))
 
     def _share_of_room(self, level: Level) -> int:

@@ -533,6 +533,8 @@ class ShardProcess:
     def _exit(self) -> None:
         self.appendonly.writer.finish()
         self.recording.finish()
+        if self.port is not None:
+            self.port.connections.flush_before_exit()
         os._exit(0)
 
     async def _open_slots(self, states: Sequence[Sequence[int]], closing: int) -> None:

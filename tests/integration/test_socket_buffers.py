@@ -7,6 +7,7 @@ import contextlib
 import pytest
 
 from tests.integration.test_client_memory import (
+    CLUSTER,
     LIMITED,
     MIB,
     NOISE,
@@ -36,9 +37,15 @@ def test_stalled_subscribers_leave_little_in_the_kernel(own_server: Start) -> No
         assert clients[0].read_replies(40) == [encode("message", "c", message)] * 40
 
 
-def test_with_ample_memory_paused_subscribers_cost_no_client_memory(own_server: Start) -> None:
-    server, message = own_server(shards=1, workers=1, extra=AMPLE), NOISE[:50_000]
+@pytest.mark.parametrize("limit", ["0", "512mb"])
+def test_with_ample_memory_paused_subscribers_cost_no_client_memory(
+    own_server: Start, limit: str
+) -> None:
+    server = own_server(shards=1, workers=1, extra=(*AMPLE, "--memory-limit", limit))
+    message = NOISE[:50_000]
     with contextlib.ExitStack() as stack:
+        for _ in range(800):
+            stack.enter_context(server.client())
         clients = [stack.enter_context(subscribe(server)) for _ in range(50)]
         for _ in range(10):
             assert call(server, "PUBLISH", "c", message) == b":50\r\n"
@@ -47,14 +54,19 @@ def test_with_ample_memory_paused_subscribers_cost_no_client_memory(own_server: 
     assert evicted(server) == 0
 
 
-def test_a_reply_outlasts_the_shutdown_of_a_server_that_limits_sockets(own_server: Start) -> None:
-    server = own_server(shards=1, workers=1, extra=("--memory-limit", "256mb"))
+@pytest.mark.parametrize("on_shard_port", [False, True])
+def test_a_reply_outlasts_the_shutdown_of_a_server_that_limits_sockets(
+    own_server: Start, on_shard_port: bool
+) -> None:
+    extra = "--memory-limit", "256mb", *CLUSTER * on_shard_port
+    server = own_server(shards=1, workers=1, extra=extra)
+    node = server.node(0) if on_shard_port else server
     with contextlib.ExitStack() as stack:
-        *idle, consumer = (stack.enter_context(server.client()) for _ in range(300))
+        *idle, consumer = (stack.enter_context(node.client()) for _ in range(300))
         assert idle[-1].call("RPUSH", "jobs", NOISE) == b":1\r\n"
         consumer.send(encode("LPOP", "jobs"))
         until(lambda: call(server, "LLEN", "jobs") == b":0\r\n")
-        assert unsent_bytes(server) < len(NOISE) // 2
+        assert unsent_bytes(node) < len(NOISE) // 2
         server.stop()
         assert consumer.read_reply() == bulk(NOISE)
 
