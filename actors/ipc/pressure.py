@@ -11,7 +11,7 @@ which report it through a MemoryAccount. As free memory shrinks, each level adds
 The cause follows from the *room*: what would be free without the clients and copies. If that is
 ample, REFUSE drops the largest *slow consumer*: a subscriber, monitor or copy, which backpressure
 cannot reach because others feed it. Otherwise the cache shrinks (router/control/stats/cache_limit),
-and REFUSE answers -OOM only where eviction cannot help.
+large requests wait for that, and REFUSE answers -OOM only where eviction cannot help.
 
 The reading and the reports are in shared memory, so no process waits for another.
 Native code reads the level from `PRESSURE.state[0]`, which never moves after the first fork. Until
@@ -76,202 +76,198 @@ STALE_REPORT_MS: Final = 1500
 """A process that has stopped reporting cannot drop anything either."""
 DROP_PAUSE_MS: Final = 250
 """The time for a dropped holder's memory to return, unless the shortage deepens meanwhile."""
+EVICTION_MS: Final = 1000
+"""The time for evicted keys' pages to return."""
 STALL_SECONDS: Final = 3.0
 """A socket's buffers can hide a steady reader's progress for seconds."""
 URGENT_STALL_SECONDS: Final = 0.5
 SUSPENSION_MS_MAX: Final = 30_000
 """A longer shortage is how the server was sized, and work must go on."""
 
-_LEVEL, _REFUSING, _CLIENT_BUDGET, CACHE_LIMIT_WORD, _PEAK_LEVEL, _FREE, _OWN_FREE = range(7)
-_LIMIT, _UNIT, _DUE_MS, _MAXMEMORY, _IS_OFF, _STATED, _IGNORES_STATED = range(7, 14)
-_DROPPED_MS, _FREE_AT_DROP, _AMPLE_MS, _FULL_KEYS, _MOST_FREE, _OVERFLOWS, _FIELDS = range(14, 21)
+CACHE_LIMIT_WORD: Final = 3
 _HELD, STALLED, SLOW, DROPPABLE, _REPORTED_MS, _REPORT_FIELDS = range(6)
 
 
+class _Word:
+    """An integer attribute that all processes share."""
+
+    def __init__(self, index: int) -> None:
+        self._index = index
+
+    def __get__(self, pressure: Pressure, _: object) -> int:
+        return pressure.state[self._index]
+
+    def __set__(self, pressure: Pressure, value: int) -> None:
+        pressure.state[self._index] = value
+
+
 class Pressure:
-    """The level of memory pressure, and who holds what."""
+    """The level of memory pressure, and who holds what. Native code reads the first four words."""
+
+    level = _Word(0)  # whose remedies apply, as of the last reading
+    is_refusing = _Word(1)  # whether to answer -OOM; a neighbour does not cause that
+    client_budget = _Word(2)  # the room before HOLD_BACK, for one client's output; 0: no limit
+    cache_limit = _Word(CACHE_LIMIT_WORD)  # shards evict down to it, but never refuse; 0: none
+    reserved_bytes = _Word(4)  # the cache must free them for a process that is about to start
+    limit_bytes, free_bytes, unit_bytes = _Word(5), _Word(6), _Word(7)
+    ignores_stated_limit = _Word(8)  # what cannot be evicted exceeds it, so no drop could help
+    _own_free, _most_free, _full_keys = _Word(9), _Word(10), _Word(11)
+    _stated, _maxmemory, _is_off = _Word(12), _Word(13), _Word(14)
+    _peak_level, _due_ms, _ample_ms = _Word(15), _Word(16), _Word(17)
+    _dropped_ms, _free_at_drop, _shrunk_ms = _Word(18), _Word(19), _Word(20)
 
     def __init__(self) -> None:
-        self._allocate()
-        self._vitals = Vitals()
-        self._key_bytes: Callable[[], int] = int
-        self._cached_bytes: Callable[[], int] = int
+        self._begin(Vitals(), int, int)
         self._is_started = False
 
-    def _allocate(self) -> None:
-        self.state = shared_words(_FIELDS)
-        """Begins with `level`, `is_refusing`, `client_budget` and `cache_limit`."""
+    def _begin(self, vitals: Vitals, keys: Callable[[], int], cached: Callable[[], int]) -> None:
+        self.state = shared_words(sum(isinstance(one, _Word) for one in vars(Pressure).values()))
         self._reports = shared_words(PROCESSES * len(Holder) * _REPORT_FIELDS)
         self._drops = shared_words(len(Holder))
         self._own = 0, 0  # this process's PID and number
+        self._vitals, self._key_bytes, self._cached_bytes = vitals, keys, cached
+        self._clock = vitals.clock
 
     def start(self, vitals: Vitals, keys: Callable[[], int], cached: Callable[[], int]) -> None:
         """Call this before the first fork. `cached` is the evictable part of the `keys`' bytes."""
-        self._allocate()
-        self._vitals, self._key_bytes, self._cached_bytes = vitals, keys, cached
-        self.state[_STATED], self._is_started = container.STATED.size, True
+        self._begin(vitals, keys, cached)
+        self._stated, self._is_started = container.STATED.size, True
 
     def set_stated_limit(self, size: int) -> None:
         """Apply `memory-limit`: here at once, and in other processes at their next reading."""
-        container.STATED.size = self.state[_STATED] = size
-        self.state[_DUE_MS] = 0
+        container.STATED.size = self._stated = size
+        self._due_ms = 0
 
     def configure(self, maxmemory: int, *, is_enforced: bool) -> None:
         """Apply `maxmemory` and `memory-protection`. Without the latter, only GIVE_BACK remains."""
-        state = self.state
-        if (state[_MAXMEMORY], state[_IS_OFF]) != (maxmemory, not is_enforced):
-            state[_MAXMEMORY], state[_IS_OFF], state[_DUE_MS] = maxmemory, not is_enforced, 0
-
-    @property
-    def level(self) -> int:
-        """The Level whose remedies apply, as of the last reading."""
-        return self.state[_LEVEL]
+        if (self._maxmemory, self._is_off) != (maxmemory, not is_enforced):
+            self._maxmemory, self._is_off, self._due_ms = maxmemory, not is_enforced, 0
 
     @property
     def is_enforced(self) -> bool:
-        """Whether `memory-protection` is on."""
-        return not self.state[_IS_OFF]
-
-    @property
-    def is_refusing(self) -> bool:
-        """Whether to answer -OOM. A neighbour that fills the machine does not cause that."""
-        return bool(self.state[_REFUSING])
-
-    @property
-    def client_budget(self) -> int:
-        """The room before HOLD_BACK. It limits each client's unread output and its windows."""
-        return self.state[_CLIENT_BUDGET] or container.UNLIMITED_BYTES
-
-    @property
-    def cache_limit(self) -> int:
-        """Shards evict down to this if it is below `maxmemory`, but never refuse. 0 means none."""
-        return self.state[CACHE_LIMIT_WORD]
-
-    @cache_limit.setter
-    def cache_limit(self, size: int) -> None:
-        self.state[CACHE_LIMIT_WORD] = size
+        return not self._is_off
 
     @property
     def oom_error(self) -> bytes:
         """The error for a command that is refused for lack of memory, with the true cause."""
-        return CONTAINER_FULL if self.state[_REFUSING] else OUT_OF_MEMORY
+        return CONTAINER_FULL if self.is_refusing else OUT_OF_MEMORY
 
     @property
     def suspends_work(self) -> bool:
         """Whether optional work should wait, because a passing shortage has another cause."""
-        state = self.state
-        if not self.poll() or self._vitals.clock() - state[_AMPLE_MS] > SUSPENSION_MS_MAX:
+        if not self.poll() or self._clock() - self._ample_ms > SUSPENSION_MS_MAX:
             return False
         others = Holder.CLIENTS, Holder.COPIES, Holder.SNAPSHOTS, Holder.SCRIPTS
-        return self._total(_HELD, *others) >= state[_UNIT]
+        return self._total(_HELD, *others) >= self.unit_bytes
 
     @property
     def seconds_to_reading(self) -> float:
         """When a process that may be growing should poll again."""
-        due_ms = self.state[_DUE_MS] - self._vitals.clock() if self._is_started else READING_MS_MAX
+        due_ms = self._due_ms - self._clock() if self._is_started else READING_MS_MAX
         return max(due_ms, READING_MS_MIN) / 1000
 
     @property
-    def free_bytes(self) -> int:
-        return self.state[_FREE]
+    def spare_bytes(self) -> int:
+        """What the cache leaves before REFUSE, within the server's own limit. May be negative.
 
-    @property
-    def limit_bytes(self) -> int:
-        return self.state[_LIMIT]
-
-    @property
-    def unit_bytes(self) -> int:
-        return self.state[_UNIT]
-
-    @property
-    def own_room_bytes(self) -> int:
-        """What would be free within the server's own limit, without the clients and copies."""
-        return self.state[_OWN_FREE] + self._external_bytes()
-
-    @property
-    def ignores_stated_limit(self) -> bool:
-        """Whether what cannot be evicted exceeds `memory-limit`, so that no drop could help.
-
-        Writes are still refused, unless the keys alone or the processes alone exceed it.
+        From HOLD_BACK on, it makes up for client memory that no drop frees, such as waiting writes.
         """
-        return bool(self.state[_IGNORES_STATED])
+        part = DROPPABLE if self.level >= Level.HOLD_BACK else _HELD
+        room = self._own_free + self._external_bytes(part) - self.reserved_bytes
+        return room - self.threshold(Level.REFUSE)
+
+    @property
+    def is_cache_shrinking(self) -> bool:
+        """Whether eviction is making room at full speed, so that waiting for memory can help."""
+        return self._clock() < self._shrunk_ms + EVICTION_MS
+
+    def expect_eviction(self) -> None:
+        """Note that a cache which runs below `maxmemory` is shrinking, or is about to."""
+        if self.cache_limit:
+            self._shrunk_ms = self._clock()
 
     @property
     def stall_seconds(self) -> float:
         """How long a client or copy must have made no progress to count as stalled."""
         return URGENT_STALL_SECONDS if self.level == Level.DROP else STALL_SECONDS
 
+    def threshold(self, level: int) -> int:
+        """Return the free memory below which `level` begins."""
+        return int(THRESHOLDS[level - 1] * self.unit_bytes)
+
     def room_until(self, level: Level) -> int:
         """Return how many more bytes can be used before `level` begins. Negative beyond that."""
-        if not self._is_started or (level > Level.GIVE_BACK and not self.is_enforced):
+        if not self._is_started or (level > Level.GIVE_BACK and self._is_off):
             return container.UNLIMITED_BYTES
         self.poll()
-        return self.state[_FREE] - int(THRESHOLDS[level - 1] * self.state[_UNIT])
+        return self.free_bytes - self.threshold(level)
 
     def must_refuse(self, size: int) -> bool:
         """Whether work that cannot be stopped halfway would pass the server's own limit."""
-        return 2 * size > self.room_until(Level.DROP) and size > self._measure().own_free
+        return 2 * size > self.room_until(Level.DROP) and size > self._measure()[0].own_free
 
     def take_peak(self) -> Level:
         """Return the highest level since the last call."""
-        peak, self.state[_PEAK_LEVEL] = self.state[_PEAK_LEVEL], self.state[_LEVEL]
+        peak, self._peak_level = self._peak_level, self.level
         return Level(peak)
 
     def poll(self) -> int:
         """Take a reading if one is due, and return the level. Cheap if none is."""
-        if self._is_started and self._vitals.clock() >= self.state[_DUE_MS]:
-            self.read()
-        return self.state[_LEVEL]
+        return self.read() if self._is_started and self._clock() >= self._due_ms else self.level
 
     def read(self) -> int:
         """Take a reading now, as after a large allocation, and return the level. O(processes)"""
-        state = self.state
         if not self._is_started:
-            return state[_LEVEL]
-        state[_DUE_MS] = self._vitals.clock() + READING_MS_MIN  # so that others do not join in
+            return self.level
+        self._due_ms = self._clock() + READING_MS_MIN  # so that others do not join in
         started = time.thread_time()
-        reading = self._measure()
-        unit = self._unit(reading.limit)
-        level = _level_of(reading.free, unit, state[_LEVEL])
-        level = min(level, Level.GIVE_BACK) if state[_IS_OFF] else level
+        (limit, free, own_free), overflows = self._measure()
+        unit = self._unit(limit)
+        highest = Level.GIVE_BACK if self._is_off else Level.DROP
+        level = min(_level_of(free, unit, self.level), highest)
         if not level:
-            state[_AMPLE_MS] = self._vitals.clock()
-        state[_FREE], state[_OWN_FREE], state[_UNIT] = reading.free, reading.own_free, unit
-        if (limit := min(reading.limit, state[_STATED] or reading.limit)) != state[_LIMIT]:
-            state[_LIMIT], state[_MOST_FREE] = limit, reading.own_free
-        state[_LEVEL], state[_PEAK_LEVEL] = level, max(state[_PEAK_LEVEL], level)
-        state[_REFUSING] = self._must_refuse_writes() or (state[_OVERFLOWS] and self.is_enforced)
-        budget = reading.free - int(THRESHOLDS[Level.HOLD_BACK - 1] * unit)
-        state[_CLIENT_BUDGET] = 0 if state[_IS_OFF] else max(budget, 1)
-        state[_FREE_AT_DROP] = max(state[_FREE_AT_DROP], reading.free)  # what it has returned
-        distance = reading.free - THRESHOLDS[min(level, Level.REFUSE)] * unit
+            self._ample_ms = self._clock()
+        elif level > max(self.level, Level.GIVE_BACK):
+            self.expect_eviction()
+        self.free_bytes, self._own_free, self.unit_bytes = free, own_free, unit
+        if (limit := min(limit, self._stated or limit)) != self.limit_bytes:
+            self.limit_bytes, self._most_free = limit, own_free
+        self.level, self._peak_level = level, max(self._peak_level, level)
+        self.is_refusing = self._must_refuse_writes() or (overflows and not self._is_off)
+        self.client_budget = 0 if self._is_off else max(free - self.threshold(Level.HOLD_BACK), 1)
+        self._free_at_drop = max(self._free_at_drop, free)  # what it has returned
+        distance = free - self.threshold(min(level + 1, Level.DROP))
         wait_ms = min(max(distance / GROWTH_BYTES_PER_MS, READING_MS_MIN), READING_MS_MAX)
         cost_ms = (time.thread_time() - started) * 1000
-        state[_DUE_MS] = self._vitals.clock() + int(max(wait_ms, cost_ms / READING_SHARE_MAX))
+        self._due_ms = self._clock() + int(max(wait_ms, cost_ms / READING_SHARE_MAX))
         return level
 
-    def _measure(self) -> container.Reading:
-        stated = container.STATED.size = self.state[_STATED]
+    def _measure(self) -> tuple[container.Reading, bool]:
+        """Also return whether to refuse writes for a `memory-limit` that the reading leaves out.
+
+        If the keys alone or the processes alone exceed that limit, it is not the real one.
+        """
+        stated = container.STATED.size = self._stated
         reading = container.read_kernel_memory()
         used, keys = container.STATED.usage() if stated else 0, self._key_bytes()
         # A quarter of the processes' footprint is file pages.
-        processes = min(max(used - keys, 0), self._process_bytes() * 3 // 4)
+        held = self._total(_HELD, *Holder) if used > stated else 0
+        processes = min(max(used - keys - held, 0), self._process_bytes() * 3 // 4)
         protected = keys - self._cached_bytes()
-        is_futile = self.state[_IGNORES_STATED] = 0 < stated < protected + processes
-        self.state[_OVERFLOWS] = is_futile and stated >= max(protected, processes)
-        return reading.within(stated, used) if stated and not is_futile else reading
+        is_futile = self.ignores_stated_limit = 0 < stated < protected + processes
+        if stated and not is_futile:
+            return reading.within(stated, used), False
+        return reading, is_futile and stated >= max(protected, processes)
 
     def _must_refuse_writes(self) -> bool:
-        state, keys = self.state, self._key_bytes()
-        level, free, unit = state[_LEVEL], state[_OWN_FREE], state[_UNIT]
-        state[_FULL_KEYS] = max(state[_FULL_KEYS], keys) if level >= Level.HOLD_BACK else 0
-        most = min(max(state[_MOST_FREE], free), int(THRESHOLDS[Level.REFUSE - 1] * unit))
-        state[_MOST_FREE] = most
-        level = min(level, _level_of(free, unit, level * state[_REFUSING]))
+        level, free, unit, keys = self.level, self._own_free, self.unit_bytes, self._key_bytes()
+        self._full_keys = max(self._full_keys, keys) if level >= Level.HOLD_BACK else 0
+        most = self._most_free = min(max(self._most_free, free), self.threshold(Level.REFUSE))
+        level = min(level, _level_of(free, unit, level * self.is_refusing))
         if level < Level.REFUSE:
             return False
-        is_dropping = self._vitals.clock() < state[_DROPPED_MS] + DROP_PAUSE_MS
-        if level == Level.REFUSE and (is_dropping or not _is_short(self.own_room_bytes, unit)):
+        is_dropping = self._clock() < self._dropped_ms + DROP_PAUSE_MS
+        if level == Level.REFUSE and (is_dropping or self._has_external_cause(free)):
             return False
         # Eviction only adds to the writes that wait for the disk or for one of our processes.
         queues = Holder.COPIES, Holder.SNAPSHOTS
@@ -282,10 +278,13 @@ class Pressure:
         is_steady = free >= most - max(most // 3, STEP_BYTES // 2)
         if self._cached_bytes() >= unit:
             return level == Level.DROP and not is_steady
-        return not (is_steady and keys <= state[_FULL_KEYS] - unit)
+        return not (is_steady and keys <= self._full_keys - unit)
 
-    def _external_bytes(self) -> int:
-        clients = self._total(_HELD, Holder.CLIENTS)
+    def _has_external_cause(self, free: int) -> bool:
+        return free + self._external_bytes(_HELD) >= self.threshold(Level.HOLD_BACK)
+
+    def _external_bytes(self, part: int) -> int:
+        clients = self._total(part, Holder.CLIENTS)
         return clients + self._total(SLOW, Holder.COPIES, Holder.SNAPSHOTS)
 
     def _process_bytes(self) -> int:
@@ -293,8 +292,8 @@ class Pressure:
 
     def _unit(self, limit: int) -> int:
         unit = min(container.reserve_of(limit), UNIT_BYTES_MAX)
-        if 0 < (maxmemory := self.state[_MAXMEMORY]) < limit:
-            unit = min(unit, (limit - maxmemory - self._process_bytes()) // UNITS_OF_ROOM)
+        if 0 < self._maxmemory < limit:
+            unit = min(unit, (limit - self._maxmemory - self._process_bytes()) // UNITS_OF_ROOM)
         is_cache = self._cached_bytes() >= CACHE_UNIT_BYTES_MIN
         return max(unit, CACHE_UNIT_BYTES_MIN if is_cache else UNIT_BYTES_MIN)
 
@@ -302,26 +301,23 @@ class Pressure:
         """Publish what this process's holders of one kind hold. See MemoryAccount.report."""
         if (process := self._own_process()) is not None:
             at = _offset(process, holder)
-            for field, size in enumerate((held, stalled, slow, droppable, self._vitals.clock())):
+            for field, size in enumerate((held, stalled, slow, droppable, self._clock())):
                 self._reports[at + field] = size
 
     def claim_drop(self, holder: Holder, upcoming: int = 0) -> Drop | None:
         """Return what this process must drop now, if its holders of this kind are next."""
-        state = self.state
-        level, free, unit = self.poll(), state[_FREE], state[_UNIT]
+        level, free, unit, now = self.poll(), self.free_bytes, self.unit_bytes, self._clock()
         if upcoming and unit:
             level = max(level, _level_of(free - upcoming, unit, Level.AMPLE))
-        if level < Level.REFUSE or state[_IS_OFF]:
+        if level < Level.REFUSE or self._is_off:
             return None
-        now = self._vitals.clock()
-        is_worse = free < state[_FREE_AT_DROP] - unit // 2
-        if now < state[_DROPPED_MS] + DROP_PAUSE_MS and not is_worse:
+        if now < self._dropped_ms + DROP_PAUSE_MS and free >= self._free_at_drop - unit // 2:
             return None
         # Whatever else has filled the memory, a victim must hold enough to help.
         least = {STALLED: unit // 2}
         if level == Level.DROP:
             least[DROPPABLE] = unit
-        elif not _is_short(free + self._external_bytes(), unit):
+        elif self._has_external_cause(free):
             least[SLOW] = 2 * unit
         for part, size_min in least.items():
             size, at = max(self._sizes(part, *Holder), default=(0, 0))
@@ -329,10 +325,10 @@ class Pressure:
                 continue
             if (process := self._own_process()) is None or at != _offset(process, holder):
                 return None
-            state[_DROPPED_MS], state[_FREE_AT_DROP] = now, free
+            self._dropped_ms, self._free_at_drop = now, free
             self._drops[holder] += 1
             goal = Level.HOLD_BACK if part == STALLED else Level.REFUSE
-            return Drop(max(int(THRESHOLDS[goal - 1] * unit) - free, unit), part)
+            return Drop(max(self.threshold(goal) - free, unit), part)
         return None
 
     def held_bytes(self, holder: Holder) -> int:
@@ -348,7 +344,7 @@ class Pressure:
 
     def _sizes(self, field: int, *holders: Holder) -> Iterator[tuple[int, int]]:
         """Yield one field of each current report, with the report's offset."""
-        reports, oldest = self._reports, self._vitals.clock() - STALE_REPORT_MS
+        reports, oldest = self._reports, self._clock() - STALE_REPORT_MS
         for process in self._vitals.running():
             for holder in holders:
                 at = _offset(process, holder)
@@ -366,10 +362,6 @@ class Pressure:
 
 def _offset(process: int, holder: Holder) -> int:
     return (process * len(Holder) + holder) * _REPORT_FIELDS
-
-
-def _is_short(free: int, unit: int) -> bool:
-    return _level_of(free, unit, Level.AMPLE) >= Level.HOLD_BACK
 
 
 def _level_of(free: int, unit: int, current: int) -> int:

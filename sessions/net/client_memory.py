@@ -20,7 +20,6 @@ from actors.ipc.pressure import (
     STALL_SECONDS,
     STALLED,
     STEP_BYTES,
-    THRESHOLDS,
     Drop,
     Holder,
     Level,
@@ -118,17 +117,17 @@ class ClientMemory:
         else:
             room = PRESSURE.room_until(Level.REFUSE)
             budget = max(room // INTAKE_SHARE_OF_ROOM, ample // 2, INTAKE_BYTES_MIN)
-            self._intake.limit(
-                budget, max(room, 0) // self.readers, room < 0 and self._must_discard()
-            )
+            must_discard = room < 0 and self._must_discard()
+            if PRESSURE.level >= Level.HOLD_BACK and PRESSURE.is_cache_shrinking:
+                budget = room = 0
+            self._intake.limit(budget, max(room, 0) // self.readers, must_discard)
 
     def _must_discard(self) -> bool:
         """A crowd's sockets can fill the last megabytes of a cgroup before DROP has any effect."""
         if PRESSURE.level == Level.DROP and PRESSURE.is_refusing:
             return True
-        unit = PRESSURE.unit_bytes
-        is_crowd = self._intake.waiting * RECEIVE_BUFFER_BYTES >= 2 * unit
-        return is_crowd and read_kernel_memory().own_free < THRESHOLDS[Level.REFUSE - 1] * unit
+        is_crowd = self._intake.waiting * RECEIVE_BUFFER_BYTES >= 2 * PRESSURE.unit_bytes
+        return is_crowd and read_kernel_memory().own_free < PRESSURE.threshold(Level.REFUSE)
 
     def _review_intake_soon(self) -> None:
         if not self._is_reviewing:

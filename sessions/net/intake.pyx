@@ -126,7 +126,10 @@ cdef class Intake:
         self.budget = SIZE_MAX
 
     def limit(self, size_t budget, size_t room, bint must_discard=False):
-        """Without room, slow uploads are overtaken less readily, and a stuck shard never is."""
+        """Without room, slow uploads are overtaken less readily, and a stuck shard never is.
+
+        With a budget of 0, only one upload begins in NO_ROOM_SLOW_MS.
+        """
         self.is_on, self.budget, self.room, self.must_discard = True, budget, room, must_discard
 
     def lift(self):
@@ -154,7 +157,7 @@ cdef class Intake:
                 del self.uploads[session]
             self.uploads[session] = upload
             if not self.waiting and (self.used + share_of(session) <= self.budget or (
-                    self.used <= self.budget and not self.has_leader)):
+                    self.used < self.budget and not self.has_leader)):
                 self.used += share_of(session)
                 self.has_leader = True
                 begin_turn(self, session, upload, now_ms)
@@ -201,7 +204,8 @@ cdef class Intake:
         for session in ended:
             end_upload(self, session)
         # One stuck shard must not stop the uploads to the others.
-        may_lead = self.used <= self.budget or (self.room and now_ms - self.led_ms > slow_ms)
+        may_lead = self.used < self.budget or (
+            (self.room or not self.budget) and now_ms - self.led_ms > slow_ms)
         for session, upload in self.uploads.items():
             if upload.is_finished:
                 continue

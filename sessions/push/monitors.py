@@ -107,7 +107,8 @@ class Monitors:
     def _note_fetch(self) -> None:
         """Fit the feed to the client budget, and let the clients continue soon."""
         PRESSURE.poll()
-        fitting = min(max(PRESSURE.client_budget, FEED_BYTES_MIN), self._feed_bytes_max)
+        budget = PRESSURE.client_budget or self._feed_bytes_max
+        fitting = min(max(budget, FEED_BYTES_MIN), self._feed_bytes_max)
         if fitting > 2 * self.feed.size:  # a lower limit must not cost the lines that it has
             self.feed.bytes_max = fitting
         self._is_router_overdue = False

@@ -76,7 +76,8 @@ class Reclaimer:
     @property
     def _is_urgent(self) -> bool:
         has_shrunk = self.keyspace.used_memory < self._futile_used - PRESSURE.unit_bytes
-        return PRESSURE.level > (0 if has_shrunk else self._futile_level)
+        is_short = PRESSURE.level > (0 if has_shrunk else self._futile_level)
+        return is_short or PRESSURE.is_cache_shrinking
 
     def hurry(self) -> None:
         """Check now if memory is short, unless the work has already begun."""

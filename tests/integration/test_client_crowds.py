@@ -83,7 +83,7 @@ def test_a_server_that_runs_above_its_memory_limit_keeps_a_reader(own_server: St
     with server.client(60) as client:
         assert client.call("SET", "large", value) == OK
         assert client.call("CONFIG", "SET", "memory-limit", 80 * MIB) == OK
-        until(lambda: info(server, "memory")["mem_keys_exceed_limit"] == "1")
+        until(lambda: info(server, "memory")["mem_pressure"] == "drop")
         client.send(encode("GET", "large"))
         until(lambda: int(info(server, "memory")["mem_held_clients"]) or evicted(server))
         expect(client, bulk(value), 1)

@@ -176,6 +176,17 @@ def pages(scene: Scene, rng: Random, _: bool) -> None:
         client.run(*(("SET", str(rng.random()), NOISE[:100_000]) for _ in range(3)))
 
 
+def burst(scene: Scene, rng: Random, _: bool) -> None:
+    """Many clients at once each add two values of a megabyte."""
+
+    def add(client: Connection) -> None:
+        for _ in range(2):
+            client.run(("SET", str(rng.random()), NOISE))
+
+    with ThreadPoolExecutor(count := rng.choice([50, 150])) as pool:
+        list(pool.map(add, [scene.connect() for _ in range(count)]))
+
+
 def sorted_sets(scene: Scene, rng: Random, _: bool) -> None:
     client = scene.connect()
     while scene.goes_on(0.02):
@@ -192,9 +203,7 @@ def jobs(scene: Scene, rng: Random, _: bool) -> None:
 
 def slow_consumer(scene: Scene, rng: Random, is_stalled: bool) -> None:
     """A subscriber, monitor or replica reads 3 MB/s of far more, so it may be dropped."""
-    # It is a known issue that a first sync may not fit beside a tight cache.
-    requests = [("SUBSCRIBE", "slow"), ("MONITOR",), ("PSYNC", "?", -1)]
-    request = rng.choice(requests[:2] if scene.is_tight else requests)
+    request = rng.choice([("SUBSCRIBE", "slow"), ("MONITOR",), ("PSYNC", "?", -1)])
     reader, writer = scene.connect(), scene.connect()
     reader.send([request])
     reader.socket.setblocking(False)

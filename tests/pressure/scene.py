@@ -89,7 +89,6 @@ class Scene:
 
     def __init__(self, server: Server, database: int = 0) -> None:
         self.server, self.database = server, database
-        self.is_tight = False  # maxmemory is above the advice
         self.cleanup = contextlib.ExitStack()
         self.over = threading.Event()
         self.replies = self.refusals = 0

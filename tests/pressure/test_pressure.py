@@ -6,8 +6,8 @@ not return. If commands were refused although nothing stalled, Redis runs the sa
 refuses nothing and stays a fifth below the limit, the refusals are a fault too.
 
 Every third seed draws a cache instead: often a tight one, or one in a cache database, whose keys
-change type, perhaps beside a slow consumer. There the cache can always give way, and the consumer
-can be dropped, so the test also fails if more than one command in a thousand is refused.
+change type or size, perhaps beside a slow consumer. There the cache can always give way, and the
+consumer can be dropped, so the test also fails if more than one command in a thousand is refused.
 
 SHARDIS_PRESSURE_SEEDS    the seeds of the short run, separated by commas
 SHARDIS_PRESSURE_SECONDS  the duration of the long run, which draws new seeds
@@ -31,6 +31,8 @@ from tests.pressure.holders import (
     HOLDERS,
     MAY_STALL,
     Holder,
+    burst,
+    monitor,
     replica,
     slow_consumer,
     uploads,
@@ -40,7 +42,7 @@ from tests.support import processes
 from tests.support.memory_peak import MemoryPeak
 from tests.support.servers import Oracle, Server
 
-SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20,3").split(",")]
+SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20,51,57").split(",")]
 LONG_SECONDS = float(os.environ.get("SHARDIS_PRESSURE_SECONDS", 1800))
 UPLOADS_EVERY = 5
 """One in so many seeds adds many writers of large values to its holders."""
@@ -93,6 +95,8 @@ class Draw:
             stalls = dict.fromkeys(rng.sample(CACHE_WRITERS, rng.randint(1, 2)), False)
             if rng.random() < 0.5:
                 stalls[slow_consumer] = rng.random() < 0.3
+            elif seed % UPLOADS_EVERY in (1, 2):
+                stalls[burst] = False
             shape = rng.choice([1, 2]), 1, rng.random() < 0.3
             cache = rng.choice([0, 80, 90]), rng.randrange(2), rng.random() < 0.5
             return cls(seed, *shape, stalls, *cache)
@@ -102,6 +106,10 @@ class Draw:
         if seed % UPLOADS_EVERY == 1:
             stalls[uploads] = False
         return cls(seed, *shape, stalls)
+
+    def may_drop(self, holder: Holder) -> bool:
+        """The uploads make up to a gigabyte of lines a second, so a monitor is a slow consumer."""
+        return self.holders[holder] or (holder is monitor and uploads in self.holders)
 
     @property
     def options(self) -> tuple[str, ...]:
@@ -137,7 +145,6 @@ def describe(process: processes.Process) -> str:
 
 def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> Outcome:
     scene, dropped = Scene(server, draw.cache_database), []
-    scene.is_tight = bool(draw.maxmemory_percent)
     with MemoryPeak(server.pid) as memory:
         with scene.cleanup, ThreadPoolExecutor(len(draw.holders)) as pool:
             scene.fill(maxmemory, has_sorted_sets=draw.has_sorted_sets)
@@ -152,7 +159,7 @@ def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> O
                 try:
                     run.result()
                 except OSError as error:
-                    if not draw.holders[one]:
+                    if not draw.may_drop(one):
                         dropped.append(f"{one.__name__}: {error!r}")
         deadline = time.monotonic() + return_seconds
         while True:

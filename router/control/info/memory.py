@@ -86,13 +86,14 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
 
 def pressure() -> Fields:
     """Return the level of memory pressure, and what each kind of holder has and has lost."""
-    level = Level(PRESSURE.level)
+    overflows = PRESSURE.ignores_stated_limit and PRESSURE.is_refusing
+    level = Level(max(PRESSURE.level, Level.DROP * overflows))
     return [
         ("mem_free", max(PRESSURE.free_bytes, 0)),
         ("mem_pressure_level", int(level)),
         ("mem_pressure", level.name.lower()),
-        ("mem_refusing_writes", int(PRESSURE.is_refusing)),
-        ("mem_keys_exceed_limit", int(PRESSURE.ignores_stated_limit)),
+        ("mem_refusing_writes", PRESSURE.is_refusing),
+        ("mem_keys_exceed_limit", PRESSURE.ignores_stated_limit),
         *((f"mem_held_{one.name.lower()}", PRESSURE.held_bytes(one)) for one in Holder),
         *((f"mem_drops_{one.name.lower()}", PRESSURE.drops(one)) for one in Holder),
     ]

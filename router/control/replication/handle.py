@@ -7,15 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from actors.ipc.control import ControlClosed
+from actors.system.footprint import PROCESS_BYTES
 from replication import orders
 from replication.checkpoint import Checkpoint
 from replication.history import shared_offset
 from replication.status import STATUS_SECONDS_MAX, Status
+from router.control.stats.cache_limit import reserved
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
+
+START_BYTES: Final = 2 * PROCESS_BYTES
+"""The process, and the buffers of its first full sync."""
 
 
 class ReplicatorHandle:
@@ -44,7 +49,8 @@ class ReplicatorHandle:
         """Start the replicator. This waits for commands in flight, so never call it inside EXEC."""
         async with self._starting:
             if self.child is None:
-                await self._supervisor.begin_replicator()
+                async with reserved(START_BYTES):
+                    await self._supervisor.begin_replicator()
         await self.ready.wait()
 
     async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:

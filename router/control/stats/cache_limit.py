@@ -6,11 +6,14 @@ limit settles even where eviction returns no pages, and a short spike costs few 
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
 import time
+from collections.abc import AsyncIterator
 from typing import Final
 
-from actors.ipc.pressure import PRESSURE, STEP_BYTES, THRESHOLDS, Holder, Level
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder
 from actors.system.footprint import advised_maxmemory
 from protocol.settings.eviction import CACHE_CAUSES
 from router.config import Config
@@ -48,14 +51,15 @@ class CacheLimit:
         config, unit, now = self._config, PRESSURE.unit_bytes, time.monotonic()
         size = maximum = min(config["maxmemory"], PRESSURE.limit_bytes)
         if cached and PRESSURE.is_enforced and not config["replicaof"]:
-            spare = PRESSURE.own_room_bytes - int(THRESHOLDS[Level.REFUSE - 1] * unit)
-            before = min(self.size or maximum, maximum)
+            spare, before = PRESSURE.spare_bytes, min(self.size or maximum, maximum)
             size = next_limit(before, maximum, keys, keys - cached, spare, unit)
             if PRESSURE.held_bytes(Holder.SNAPSHOTS) >= STEP_BYTES // 2:
                 size = max(size, before)  # it is behind, and would queue the evicted keys too
             # A fast writer could otherwise use up all the room before the next step.
             ceiling = keys + max(spare, unit)
             PRESSURE.cache_limit = min(size, ceiling) if min(size, ceiling) < maximum else 0
+            if size < min(before, keys) * (1 - STEP_SHARE_MAX / 2):
+                PRESSURE.expect_eviction()
         else:
             PRESSURE.cache_limit = 0
         self.size = size if size < maximum else 0
@@ -67,6 +71,20 @@ class CacheLimit:
         elif not self.size and 0 < self._evicted_at < now - CALM_SECONDS:
             self._evicted_at = 0.0
             logger.info("The cache can use all of maxmemory again")
+
+
+@contextlib.asynccontextmanager
+async def reserved(size: int) -> AsyncIterator[None]:
+    """Have a tight cache make room for what the block allocates, and wait while it does."""
+    PRESSURE.reserved_bytes += size
+    try:
+        if PRESSURE.spare_bytes < 0:
+            PRESSURE.expect_eviction()
+        while PRESSURE.is_cache_shrinking and PRESSURE.spare_bytes < 0:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        yield
+    finally:
+        PRESSURE.reserved_bytes -= size
 
 
 def next_limit(limit: int, maximum: int, keys: int, protected: int, spare: int, unit: int) -> int:

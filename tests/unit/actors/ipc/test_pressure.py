@@ -85,7 +85,7 @@ def test_the_client_budget_is_the_room_before_step_two(server, free_mb, budget):
 def test_there_is_no_client_budget_without_memory_protection(server):
     server.board.configure(0, is_enforced=False)
     server.leave(40)
-    assert server.board.client_budget == container.UNLIMITED_BYTES
+    assert server.board.client_budget == 0
 
 
 def test_a_maxmemory_above_the_advice_still_takes_writes(server):
@@ -115,7 +115,7 @@ def test_the_last_steps_are_skipped_if_they_are_off_or_futile(server, keys_mb, i
     server.keys = keys_mb * MB
     server.board.configure(0, is_enforced=is_enforced)
     server.report(WORKER, Holder.SCRIPTS, 100)
-    assert server.leave(-50) == level
+    assert server.leave(-150) == level
     assert server.board.is_refusing == is_enforced
     assert bool(server.claim(WORKER, Holder.SCRIPTS, upcoming_mb=50)) == (level == Level.DROP)
 
@@ -221,6 +221,13 @@ def test_nobody_is_dropped_for_a_memory_limit_that_eviction_cannot_reach(
     assert (server.board.ignores_stated_limit, server.board.limit_bytes) == (is_ignored, 500 * MB)
     assert bool(server.claim(WORKER, Holder.CLIENTS)) != is_ignored
     assert server.board.is_refusing == is_refusing
+
+
+def test_a_spike_of_client_memory_does_not_switch_memory_limit_off(server):
+    server.keys = 440 * MB
+    server.report(WORKER, Holder.CLIENTS, 150, 150)
+    assert server.leave(-145) == Level.DROP
+    assert server.claim(WORKER, Holder.CLIENTS)
 
 
 @pytest.mark.parametrize("change", ["it fits again", "the cgroup fills"])

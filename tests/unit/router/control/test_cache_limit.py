@@ -1,8 +1,10 @@
 """How far a cache shrinks, in a simulated container of 500 MB whose unit is 10 MB."""
 
+import asyncio
+
 import pytest
 
-from actors.ipc.pressure import Holder
+from actors.ipc.pressure import EVICTION_MS, Holder
 from router.control.stats import cache_limit
 from tests.unit.actors.ipc.test_pressure import MB, SHARD, WORKER, Server
 
@@ -94,3 +96,46 @@ def test_no_key_is_evicted_for_another_cause(cache, reason):
     else:
         cache.board.configure(0, is_enforced=False)
     assert cache.run(10, free_mb) == [400] * 10
+
+
+@pytest.mark.parametrize(("free_mb", "keys_mb"), [(51, 400), (49, 396)])
+def test_from_step_two_the_cache_makes_up_for_writes_that_wait(cache, free_mb, keys_mb):
+    cache.report(WORKER, Holder.CLIENTS, 200, kept_mb=200)
+    assert cache.run(1, free_mb) == [keys_mb]
+
+
+def test_a_cache_stops_shrinking_even_if_the_shortage_stays(cache):
+    cache.run(2, 40)
+    assert cache.board.is_cache_shrinking
+    cache.run(400, 40)
+    cache.now_ms += EVICTION_MS
+    cache.run(1, 40)
+    assert not cache.board.is_cache_shrinking
+
+
+@pytest.mark.parametrize(("free_mb", "is_tight"), [(79, True), (81, False)])
+def test_only_a_tight_cache_is_expected_to_shrink_at_step_two(cache, free_mb, is_tight):
+    cache.run(50, free_mb)
+    cache.now_ms += EVICTION_MS
+    cache.leave(49)
+    assert cache.board.is_cache_shrinking == is_tight
+
+
+@pytest.mark.parametrize(
+    ("overhead_mb", "free_mb", "keys_mb"), [(0, None, 400), (65, None, 350), (0, 70, 0)]
+)
+def test_a_new_process_waits_only_while_the_cache_makes_room(
+    cache, monkeypatch, overhead_mb, free_mb, keys_mb
+):
+    async def tick(_):
+        cache.now_ms += 100
+        cache.run(1, free_mb, overhead_mb)
+
+    async def start():
+        async with cache_limit.reserved(55 * MB):
+            return cache.keys / MB
+
+    cache.run(100, free_mb, overhead_mb)
+    monkeypatch.setattr(cache_limit.asyncio, "sleep", tick)
+    assert asyncio.run(start()) == pytest.approx(keys_mb, abs=8)
+    assert cache.board.reserved_bytes == 0

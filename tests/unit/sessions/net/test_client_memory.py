@@ -20,7 +20,8 @@ class Process:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.board = Mock(stall_seconds=3, free_bytes=0, limit_bytes=0, level=Level.HOLD_BACK)
         self.board.poll.return_value = self.board.read.return_value = Level.HOLD_BACK
-        self.board.claim_drop.return_value = None
+        self.board.claim_drop.return_value, self.board.is_cache_shrinking = None, False
+        self.board.threshold.return_value = 24 * MIB
         self.board.room_until.return_value = 0
         self.sessions = [Mock(id=number, unread=0, monitoring=None) for number in range(4)]
         self.holders = Mock()
@@ -139,3 +140,14 @@ def test_waiting_writes_are_discarded_only_as_a_last_resort(
     process.memory = client_memory.ClientMemory(Mock(), intake, Mock(), Mock())
     process.check((1, 0))
     assert intake.limit.call_args.args[1:] == (0, discards)
+
+
+@pytest.mark.parametrize(
+    ("level", "is_shrinking", "waits"),
+    [(Level.HOLD_BACK, True, True), (Level.GIVE_BACK, True, False), (Level.DROP, False, False)],
+)
+def test_uploads_wait_for_a_cache_only_while_it_shrinks(process, level, is_shrinking, waits):
+    process.board.configure_mock(level=level, is_cache_shrinking=is_shrinking)
+    process.memory = client_memory.ClientMemory(Mock(), intake := Mock(), Mock(), Mock())
+    process.check((1, 0))
+    assert (intake.limit.call_args.args[0] == 0) == waits

@@ -226,6 +226,22 @@ def test_a_stuck_shard_is_overtaken_only_while_there_is_room(driver: Driver, has
     assert driver.advance(5000) == [other.session] * has_room
 
 
+def test_without_a_budget_only_small_requests_and_one_upload_a_second_are_read(driver: Driver):
+    first, second, third = writers = driver.writers(900, 900, 900)
+    assert [one.read() for one in writers] == [True, False, False]
+    driver.advance()
+    driver.intake.limit(0, 0)
+    first.finish()
+    driver.writers(30)[0].finish()
+    driver.answer()
+    assert [driver.advance(ms) for ms in (0, 1000, 1)] == [[], [], [second.session]]
+    second.finish()
+    driver.answer()
+    assert driver.advance() == []
+    driver.intake.limit(BUDGET, 0)
+    assert driver.advance() == [third.session]
+
+
 def test_a_closed_client_gives_up_its_turn_and_its_place(driver: Driver):
     first, second, third = writers = driver.writers(900, 900, 900)
     assert [one.read() for one in writers] == [True, False, False]
