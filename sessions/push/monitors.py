@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 from actors.ipc.control import split_chunks
 from actors.ipc.memory_account import MemoryAccount
 from actors.ipc.messages import Monitor, ToRouter
-from actors.ipc.pressure import PRESSURE, Holder
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder
 from sessions.core.admission import end_feed_wait
 from sessions.core.push_state import Monitoring
 from sessions.stats.feed import Feed, text
@@ -38,6 +38,8 @@ FEED_BYTES_MIN: Final = 16 << 20
 """Of lines that the router has yet to fetch. With more, the monitor clients are disconnected."""
 FETCH_SHARE: Final = 32
 """One fetch takes this fraction of that limit, because the lines are copied often on their way."""
+COPIES: Final = 6
+"""Of one fetch at a time. A single huge line can exceed a fetch's share, so they may not fit."""
 WAIT_SECONDS_MAX: Final = 1.0
 """If the router fetches nothing for so long, clients stop waiting for it."""
 
@@ -169,6 +171,8 @@ class Monitors:
                 self.set_on(message["on"])
             case "feed-take":
                 lines, until_ns, lost = self.feed.take(self.feed.bytes_max // FETCH_SHARE)
+                if len(lines) >= 2 * STEP_BYTES and PRESSURE.must_refuse(COPIES * len(lines)):
+                    lines, lost = b"", True
                 self._note_fetch()
                 self._untaken = split_chunks(lines)
                 return self._untaken.popleft(), until_ns, lost, len(self._untaken)

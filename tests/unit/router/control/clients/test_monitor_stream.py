@@ -15,8 +15,10 @@ from protocol.table import NativeTable
 from router.control.clients.monitor_stream import MonitorFeed
 from router.table import full_table
 from sessions.core.push_state import Monitoring
+from sessions.push import monitors
 from sessions.push.monitors import Monitors
 from sessions.stats.feed import Feed
+from tests.unit.actors.ipc.test_pressure import Server
 
 TABLE = NativeTable(full_table())
 ECHO = TABLE.table["ECHO"].id
@@ -179,3 +181,19 @@ def test_lines_do_not_pile_up_in_the_router_behind_a_process_with_older_ones() -
 
     asyncio.run(scenario())
     assert shown(client) == [b'"%b"' % value for value in values]
+
+
+@pytest.mark.parametrize(("free_mb", "is_shown"), [(31, True), (29, False)])
+def test_a_huge_line_is_shown_only_if_its_copies_fit(monkeypatch, free_mb, is_shown) -> None:
+    server = Server(monkeypatch)
+    server.leave(free_mb)
+    monkeypatch.setattr(monitors, "PRESSURE", server.board)
+    worker = Monitors(Feed(TABLE))
+    client: Any = Client()
+    worker.clients.append(client)
+    feed = MonitorFeed(Processes(worker))  # type: ignore[arg-type]
+    feed.on = True
+    feed.viewers.add(worker)  # type: ignore[arg-type]
+    note(worker, b"x" * (5 << 20))
+    asyncio.run(show_all(feed))
+    assert (len(shown(client)), client.closed) == (is_shown, not is_shown)
