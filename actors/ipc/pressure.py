@@ -76,8 +76,8 @@ STALE_REPORT_MS: Final = 1500
 """A process that has stopped reporting cannot drop anything either."""
 DROP_PAUSE_MS: Final = 250
 """The time for a dropped holder's memory to return, unless the shortage deepens meanwhile."""
-EVICTION_MS: Final = 1000
-"""The time for evicted keys' pages to return."""
+EVICTION_MS: Final = 2000
+"""How long work waits for a cache's pages. If it takes longer, they may never return."""
 STALL_SECONDS: Final = 3.0
 """A socket's buffers can hide a steady reader's progress for seconds."""
 URGENT_STALL_SECONDS: Final = 0.5
@@ -178,11 +178,11 @@ class Pressure:
 
     @property
     def is_cache_shrinking(self) -> bool:
-        """Whether eviction is making room at full speed, so that waiting for memory can help."""
+        """Whether the cache has just begun to make room, so that waiting for memory can help."""
         return self._clock() < self._shrunk_ms + EVICTION_MS
 
     def expect_eviction(self) -> None:
-        """Note that a cache which runs below `maxmemory` is shrinking, or is about to."""
+        """Note that a cache which runs below `maxmemory` must make room now."""
         if self.cache_limit:
             self._shrunk_ms = self._clock()
 

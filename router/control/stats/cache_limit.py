@@ -58,8 +58,6 @@ class CacheLimit:
             # A fast writer could otherwise use up all the room before the next step.
             ceiling = keys + max(spare, unit)
             PRESSURE.cache_limit = min(size, ceiling) if min(size, ceiling) < maximum else 0
-            if size < min(before, keys) * (1 - STEP_SHARE_MAX / 2):
-                PRESSURE.expect_eviction()
         else:
             PRESSURE.cache_limit = 0
         self.size = size if size < maximum else 0
@@ -75,7 +73,7 @@ class CacheLimit:
 
 @contextlib.asynccontextmanager
 async def reserved(size: int) -> AsyncIterator[None]:
-    """Have a tight cache make room for what the block allocates, and wait while it does."""
+    """Have a tight cache make room for what the block allocates, and wait a moment for that."""
     PRESSURE.reserved_bytes += size
     try:
         if PRESSURE.spare_bytes < 0:

@@ -104,13 +104,14 @@ def test_from_step_two_the_cache_makes_up_for_writes_that_wait(cache, free_mb, k
     assert cache.run(1, free_mb) == [keys_mb]
 
 
-def test_a_cache_stops_shrinking_even_if_the_shortage_stays(cache):
-    cache.run(2, 40)
-    assert cache.board.is_cache_shrinking
-    cache.run(400, 40)
-    cache.now_ms += EVICTION_MS
-    cache.run(1, 40)
-    assert not cache.board.is_cache_shrinking
+def test_work_waits_only_briefly_at_each_step_if_no_page_returns(cache):
+    cache.run(1, 70)
+    for free_mb in 40, 25:
+        cache.run(2, free_mb)
+        assert cache.board.is_cache_shrinking
+        cache.now_ms += EVICTION_MS
+        cache.run(2, free_mb)
+        assert not cache.board.is_cache_shrinking
 
 
 @pytest.mark.parametrize(("free_mb", "is_tight"), [(79, True), (81, False)])
@@ -122,7 +123,7 @@ def test_only_a_tight_cache_is_expected_to_shrink_at_step_two(cache, free_mb, is
 
 
 @pytest.mark.parametrize(
-    ("overhead_mb", "free_mb", "keys_mb"), [(0, None, 400), (65, None, 350), (0, 70, 0)]
+    ("overhead_mb", "free_mb", "keys_mb"), [(0, None, 400), (65, None, 350), (0, 70, 262)]
 )
 def test_a_new_process_waits_only_while_the_cache_makes_room(
     cache, monkeypatch, overhead_mb, free_mb, keys_mb
