@@ -182,8 +182,9 @@ class Pressure:
         return self._clock() < self._shrunk_ms + EVICTION_MS
 
     def expect_eviction(self) -> None:
-        """Note that a cache which runs below `maxmemory` must make room now."""
-        if self.cache_limit:
+        """Note that room is needed now. Waiting helps if the cache is tight, or eviction lags."""
+        excess = min(self._key_bytes() - self._maxmemory, self._cached_bytes())
+        if self.cache_limit or (self._maxmemory and excess >= self.unit_bytes):
             self._shrunk_ms = self._clock()
 
     @property

@@ -343,3 +343,14 @@ def test_gaps_are_forgotten_once_their_memory_has_returned(server):
     server.leave(229)
     server.leave(29)
     assert server.board.is_refusing
+
+
+@pytest.mark.parametrize(
+    ("keys_mb", "cached_mb", "waits"), [(310, 310, True), (309, 309, False), (330, 0, False)]
+)
+def test_large_writes_wait_for_eviction_that_lags(server, keys_mb, cached_mb, waits):
+    server.board.configure(300 * MB, is_enforced=True)
+    server.keys, server.cached = keys_mb * MB, cached_mb * MB
+    server.leave(100)
+    server.leave(49)
+    assert server.board.is_cache_shrinking == waits
