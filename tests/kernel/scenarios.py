@@ -57,6 +57,20 @@ def subscribers_stall(count: int) -> None:
         assert reader.call("PING") == encode("pong", "")
 
 
+def subscribers_stall_with_room(count: int) -> None:
+    """Sockets are not limited at first, and could take more than the container has."""
+    service.start(512)
+    assert call("FLUSHALL", "SYNC") == OK
+    until(lambda: info("memory")["mem_free"] > 400 * MIB)
+    time.sleep(1)  # for the next sweep
+    with contextlib.ExitStack() as stack:
+        for _ in range(count):
+            stack.enter_context(connect()).call("SUBSCRIBE", "news")
+        with surviving():
+            for _ in range(40):
+                call("PUBLISH", "news", PAGE)
+
+
 def crowd_writes(count: int, size: int) -> None:
     """It does so twice, because the kernel enlarges the buffers of sockets that were busy."""
 

@@ -28,6 +28,10 @@ def test_a_higher_limit_never_lowers_maxmemory(machine: Machine) -> None:
     machine.run(scenarios.limit_is_raised)
 
 
+def test_stalled_subscribers_cannot_fill_an_empty_server(machine: Machine) -> None:
+    machine.run(scenarios.subscribers_stall_with_room, 512)
+
+
 def test_systemd_follows_a_live_upgrade(machine: Machine) -> None:
     machine.run(scenarios.upgrade_and_restart)
 
