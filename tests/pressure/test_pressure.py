@@ -42,7 +42,7 @@ from tests.support import processes
 from tests.support.memory_peak import MemoryPeak
 from tests.support.servers import Oracle, Server
 
-SEEDS = [int(seed) for seed in os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20,51,57").split(",")]
+SEEDS = list(map(int, os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20,3,51,57").split(",")))
 LONG_SECONDS = float(os.environ.get("SHARDIS_PRESSURE_SECONDS", 1800))
 UPLOADS_EVERY = 5
 """One in so many seeds adds many writers of large values to its holders."""
