@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -74,6 +76,7 @@ class Configurator:
     bus: Bus | None
     member: Member | None
     auto_maxmemory: AutoMaxmemory
+    _shard_count_lock: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def set_directives(
         self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
@@ -113,14 +116,17 @@ class Configurator:
         Key groups that are learned for a split stay even if it then fails, and the error says so.
         """
         has_learned = False
+        # Planning a resize takes seconds, and a later count must not overtake it.
+        is_resize = _names_shards(pairs) and not in_exec
         try:
-            if count := await self._admit(pairs, local, in_exec):
-                has_learned = await self.placement.prepare(count)
-            if has_learned:  # keys have changed their slots
-                await self._admit(pairs, local, in_exec)
-            if count:
-                await self.resizer.favor(count, await self.placement.busy_slots(count))
-            await self._apply(pairs, local, in_exec, keeps_users)
+            async with self._shard_count_lock if is_resize else contextlib.nullcontext():
+                if count := await self._admit(pairs, local, in_exec):
+                    has_learned = await self.placement.prepare(count)
+                if has_learned:  # keys have changed their slots
+                    await self._admit(pairs, local, in_exec)
+                if count:
+                    await self.resizer.favor(count, await self.placement.busy_slots(count))
+                await self._apply(pairs, local, in_exec, keeps_users)
         except SetError as error:
             if has_learned:
                 raise SetError(f"{str(error).removesuffix('.')}. {RULES_KEPT}") from None
@@ -216,7 +222,7 @@ class Configurator:
 
         This takes no lock, as it is O(keys).
         """
-        if any(name.lower() == b"shards" for name, _ in pairs):
+        if _names_shards(pairs):
             count = self._check(pairs, local, in_exec).get("shards", AUTO)
             try:
                 if count not in (AUTO, self.config["shards"]):
@@ -350,3 +356,7 @@ class Configurator:
             self.config.commit(off)
             await self.fanout.broadcast({"op": "config", "changes": off})
             raise set_failed("appendonly", "Unable to turn on AOF. Check server logs.") from None
+
+
+def _names_shards(pairs: list[tuple[bytes, bytes]]) -> bool:
+    return any(name.lower() == b"shards" for name, _ in pairs)

@@ -177,6 +177,19 @@ def test_whoever_dies_meanwhile_all_data_are_there(own_server: Start, victim: st
         one.check()
 
 
+@pytest.mark.parametrize("last", [1, 2])
+def test_a_later_shard_count_does_not_overtake_an_earlier_one(own_server: Start, last: int) -> None:
+    server = own_server(shards=1, workers=1)
+    with server.client(PATIENCE_SECONDS) as first, server.client(PATIENCE_SECONDS) as second:
+        with Load(server):
+            first.send(encode("CONFIG", "SET", "shards", 3))
+            time.sleep(0.2)  # it samples the traffic before it splits
+            set_number(second, "shards", last)
+            assert first.read_reply() == b"+OK\r\n"
+        until(lambda: not state(second)["changing"], PATIENCE_SECONDS)
+    assert len(shards_of(server)) == last
+
+
 def node_ids(server: Shardis) -> list[str]:
     """Return the cluster's node IDs, ordered by port."""
     with server.client() as client:
