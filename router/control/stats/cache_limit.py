@@ -76,7 +76,7 @@ async def reserved(size: int) -> AsyncIterator[None]:
     """Have a tight cache make room for what the block allocates, and wait a moment for that."""
     PRESSURE.reserved_bytes += size
     try:
-        if PRESSURE.spare_bytes < 0:
+        if PRESSURE.is_enforced and PRESSURE.spare_bytes < 0:
             PRESSURE.expect_eviction()
         while PRESSURE.is_cache_shrinking and PRESSURE.spare_bytes < 0:  # noqa: ASYNC110
             await asyncio.sleep(0.05)

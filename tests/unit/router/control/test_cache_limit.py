@@ -140,3 +140,21 @@ def test_a_new_process_waits_only_while_the_cache_makes_room(
     monkeypatch.setattr(cache_limit.asyncio, "sleep", tick)
     assert asyncio.run(start()) == pytest.approx(keys_mb, abs=8)
     assert cache.board.reserved_bytes == 0
+
+
+@pytest.mark.parametrize("is_enforced", [True, False])
+def test_a_new_process_waits_for_eviction_only_under_memory_protection(
+    cache, monkeypatch, is_enforced
+):
+    async def tick(_):
+        cache.now_ms += 100
+
+    async def start():
+        async with cache_limit.reserved(55 * MB):
+            return cache.now_ms
+
+    cache.cached, began = cache.keys, cache.now_ms
+    cache.board.configure(300 * MB, is_enforced=is_enforced)
+    cache.leave(60)
+    monkeypatch.setattr(cache_limit.asyncio, "sleep", tick)
+    assert asyncio.run(start()) - began == EVICTION_MS * is_enforced
