@@ -64,8 +64,7 @@ class Connections:
         self.listeners: Sequence[Listener] = ()
         self.balancer: Balancer | None = None  # set if other processes share the listeners
         self.memory = ClientMemory(dispatcher, reactor.intake, loop, schedule_flush)
-        self._limits_sockets = False
-        self.swept_at = time.monotonic()
+        self.swept_at = time.monotonic() - SWEEP_SECONDS_MIN
 
     # Listening
 
@@ -137,12 +136,12 @@ class Connections:
 
         Call this several times a second, so that each client is visited once a second.
         """
-        self._limit_sockets()
         now = time.monotonic()
         elapsed = now - self.swept_at
         if elapsed < SWEEP_SECONDS_MIN:
             return
         self.swept_at = now
+        self._limit_sockets()
         if now >= self._retry_tls_at:
             self._load_tls()
         self.dispatcher.trim_idle()
@@ -154,10 +153,10 @@ class Connections:
 
     def _limit_sockets(self) -> None:
         """The kernel's buffers must not fill the room between two sweeps."""
-        ample = AMPLE_BYTES * 5 // 4 if self._limits_sockets else AMPLE_BYTES  # hysteresis
-        self._limits_sockets = PRESSURE.is_enforced and PRESSURE.room_until(Level.GIVE_BACK) < ample
+        ample = AMPLE_BYTES * 5 // 4 if self.reactor.send_budget.size else AMPLE_BYTES  # hysteresis
+        is_limited = PRESSURE.is_enforced and PRESSURE.room_until(Level.GIVE_BACK) < ample
         budget = max(self._share_of_room(Level.GIVE_BACK), PRESSURE.unit_bytes // 4)
-        self.reactor.share_unsent(budget if self._limits_sockets else 0)
+        self.reactor.set_send_budget(budget if is_limited else 0)
 
     def flush_before_exit(self) -> None:
         """Hand the clients' remaining output to the kernel, which delivers it after the exit."""

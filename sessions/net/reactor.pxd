@@ -9,6 +9,7 @@ from sessions.core.session cimport Session
 from sessions.net.held cimport HeldReplies
 from sessions.net.intake cimport Intake
 from sessions.net.poller cimport Poller, epoll_event
+from sessions.net.send_budget cimport SendBudget
 
 cdef class Reactor(Poller):
     cdef readonly Dispatcher dispatcher
@@ -23,8 +24,7 @@ cdef class Reactor(Poller):
     cdef public object before_output    # called before clients are written to; None: nobody cares
     cdef public HeldReplies held        # None unless min-sync-replicas is in effect
     cdef readonly Intake intake
-    cdef size_t unsent_budget   # see `share_unsent`
-    cdef int unsent_max         # each socket's share of it
+    cdef readonly SendBudget send_budget
     cdef int spare              # a descriptor to give up when no other one is free; -1: none
     cdef int64_t short_said_ms  # when the log last said that there are too few
     cdef list hearers           # subscribers that are being written to, some in each turn
@@ -55,6 +55,7 @@ cdef class Reactor(Poller):
     cdef int _readable(self, Session session) except -1
     cdef int _read_apart(self, Session session) except -1
     cdef int _take(self, Session session, char *data, ssize_t n, bint direct) except -1
+    cdef int _write(self, Session session, size_t most) except -1
     cdef int _flush_session(self, Session session) except -1
     cdef int _send(self, Session session) except -1
     cdef bint _lingers(self, Session session) except -1

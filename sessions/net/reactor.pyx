@@ -33,9 +33,7 @@ from sessions.buffers.arrival cimport (
 )
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.input cimport input_size
-from sessions.buffers.output cimport (
-    Output, output_consume, output_empty, output_limit_tail, output_peek,
-)
+from sessions.buffers.output cimport Output, output_consume, output_limit_tail, output_peek
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.exposure cimport armed_events, exposure
 from sessions.core.session cimport (
@@ -44,6 +42,7 @@ from sessions.core.session cimport (
 )
 from sessions.net.intake cimport Intake
 from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
+from sessions.net.send_budget cimport SendBudget
 from sessions.net.socket_buffers cimport limit_unsent
 from sessions.net.tls_stream cimport TLS_ENDED, TLS_OPEN, TlsStream
 from sessions.push.subscriptions cimport Subscriptions
@@ -84,8 +83,7 @@ cdef enum:
     LARGE_READ_BYTES_MAX = 1 << 20      # read at once of a large value
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
-    UNSENT_BYTES_MIN = 16384            # see `share_unsent`
-    UNSENT_BYTES_MAX = 4 << 20          # Linux's default limit, so a larger share is no limit
+    SOCKET_BYTES_MAX = 4 << 20          # Linux's default limit for a send buffer
     SEND_PARTS_MAX = 64                 # blocks in one system call
     WEIGHED_BYTES_MIN = 16384           # a larger client is weighed before and after each write
     BUSY_EVENTS_MIN = 4                 # fewer: the next ones are not worth another look yet
@@ -251,6 +249,7 @@ cdef class Reactor(Poller):
     def __cinit__(self, *args, **kwargs):
         self.spare = -1
         self.intake = Intake()
+        self.send_budget = SendBudget()
         self.word = &self.word_value
 
     def __dealloc__(self):
@@ -416,8 +415,7 @@ cdef class Reactor(Poller):
         session.driver = self
         session.transport = UNIX if connection.family == _socket.AF_UNIX else "tcp"
         session.fd = connection.detach()
-        self.share_unsent(self.unsent_budget)
-        limit_unsent(session.fd, self.unsent_max)
+        self.send_budget.limit(session)
         if tls is not None:
             session.transport = "tls"
             while len(self.tls_streams) <= session.fd:
@@ -432,38 +430,18 @@ cdef class Reactor(Poller):
             self._close(session)
         return session
 
-    def share_unsent(self, size_t budget):
-        """Limit the unsent output that all sockets together take. 0 means no limit.
-
-        The rest stays in this process, where subscribers share it. A socket's share is a power of
-        two, and doubles only when it could do so twice, because changing it is O(clients).
-        """
+    def set_send_budget(self, int64_t size):
+        """Call this several times a second, and flush the sessions afterwards. 0 means no limit."""
         cdef Session session
-        cdef size_t clients = len(self.dispatcher.sessions) - len(self.dispatcher.free_slots)
-        cdef size_t share = budget // max(clients, <size_t>1) if budget else SIZE_MAX
-        cdef int size = self.unsent_max or 2 * UNSENT_BYTES_MAX
-        while size > UNSENT_BYTES_MIN and <size_t>size > share:
-            size //= 2
-        while size <= UNSENT_BYTES_MAX and <size_t>size <= share // 4:
-            size *= 2
-        size *= size <= UNSENT_BYTES_MAX
-        self.unsent_budget = budget
-        if size != self.unsent_max:
-            self.unsent_max = size
-            for session in self.dispatcher.sessions:
-                if session is not None and session.output_class != CLASS_REPLICA:
-                    limit_unsent(session.fd, size)
+        for session in self.send_budget.review(size, self.dispatcher.sessions):
+            session.mark_dirty()
 
-    def flush_before_exit(self, size_t budget):
-        """Let the kernel take the output that `share_unsent` has kept here, within this budget."""
+    def flush_before_exit(self, int64_t size):
+        """Let the kernel take the output that the send budget has kept here, up to `size` more."""
         cdef Session session
-        cdef list behind = [
-            session for session in self.dispatcher.sessions
-            if session is not None and session.fd >= 0 and not output_empty(&session.output)]
-        cdef size_t share = min(budget // max(len(behind), 1), <size_t>UNSENT_BYTES_MAX)
-        for session in behind if 0 < <size_t>self.unsent_max < share else ():
-            limit_unsent(session.fd, share)
-            for _ in range(share // SEND_BYTES_MAX + 1):
+        size += self.send_budget.used
+        for _ in range(SOCKET_BYTES_MAX // SEND_BYTES_MAX if self.send_budget.size and size else 0):
+            for session in self.send_budget.review(size, self.dispatcher.sessions):
                 if session.fd >= 0:
                     self._send(session)
 
@@ -638,28 +616,22 @@ cdef class Reactor(Poller):
             epoll_ctl(self.epoll_fd, EPOLL_CTL_MOD, session.fd, &event)
         return 0
 
-    cdef int _flush_session(self, Session session) except -1:
+    cdef int _write(self, Session session, size_t most) except -1:
+        """Send up to `most` bytes. Return whether more is ready. The connection may be lost."""
         cdef Output *output = &session.output
         cdef ssize_t n
         cdef iovec parts[SEND_PARTS_MAX]
         cdef int count
-        cdef size_t size, left = SEND_BYTES_MAX
+        cdef size_t size
         cdef TlsStream tls = tls_of(self, session.fd)
-        if unlikely(session.close_over_limit()):
-            return 0
-        cdef bint is_weighed = unlikely(self.dispatcher.client_limit) and (
-            output.first != NULL or output.tail.used + session.weighed > WEIGHED_BYTES_MIN)
-        if is_weighed:
-            session.weigh()
-            if session.state & STATE_CLOSED:
-                return 0
-        if unlikely(self.held is not None):
-            left = min(left, self.held.sendable(session))
+        cdef size_t left = most if likely(self.held is None) else min(
+            most, self.held.sendable(session))
+        cdef bint is_capped = left == most
         while left:
             size = left
             count = output_peek(output, parts, SEND_PARTS_MAX if tls is None else 1, &size)
             if count == 0:
-                break
+                return False
             if tls is None:
                 n = send_parts(session.fd, parts, count)
             else:
@@ -669,8 +641,8 @@ cdef class Reactor(Poller):
                     continue
                 if errno != EAGAIN:
                     self._connection_lost(session)
-                    return 0
-                break
+                    return False
+                return True
             self.writes += 1
             self.output_bytes += n
             session.active_ms = self.dispatcher.now_ms
@@ -679,8 +651,30 @@ cdef class Reactor(Poller):
             left -= n
             if unlikely(self.held is not None):
                 self.held.note_sent(session, n)
-            if likely(output.first == NULL and output.tail.used == 0) or <size_t>n < size:
-                break
+            if likely(output.first == NULL and output.tail.used == 0):
+                return False
+            if <size_t>n < size:
+                return True
+        return is_capped
+
+    cdef int _flush_session(self, Session session) except -1:
+        cdef Output *output = &session.output
+        cdef int64_t more
+        if unlikely(session.close_over_limit()):
+            return 0
+        cdef bint is_weighed = unlikely(self.dispatcher.client_limit) and (
+            output.first != NULL or output.tail.used + session.weighed > WEIGHED_BYTES_MIN)
+        if is_weighed:
+            session.weigh()
+            if session.state & STATE_CLOSED:
+                return 0
+        if unlikely(self._write(session, SEND_BYTES_MAX)) and self.send_budget.size:
+            more = self.send_budget.begin_write(session)
+            if more:
+                self._write(session, min(more, <int64_t>SEND_BYTES_MAX))
+                self.send_budget.end_write(session)
+        if unlikely(session.fd < 0):
+            return 0
         if is_weighed:
             session.weigh()
             if session.state & STATE_CLOSED:
@@ -843,6 +837,7 @@ cdef class Reactor(Poller):
         session.fd = -1
         if unlikely(self.held is not None):
             self.held.forget(session)
+        self.send_budget.forget(session)
         try:
             session.closed_by_driver()  # while the socket is open: see actors/ipc/departures
         finally:

@@ -77,9 +77,10 @@ def subscribe(server: Shardis) -> RespClient:
     return client
 
 
-def unsent_bytes(server: Shardis) -> int:
-    """Sum the send queues of the server's sockets, including those that it has closed."""
-    line = rf"(?m)^ *\d+: \w+:{server.port:04X} \S+ (?!0A)\w\w (\w+):"
+def unsent_bytes(server: Shardis, client: RespClient | None = None) -> int:
+    """Sum the server's send queues, to `client` or to all, including those of closed sockets."""
+    peer = f"{client.socket.getsockname()[1]:04X}" if client else r"\w+"
+    line = rf"(?m)^ *\d+: \w+:{server.port:04X} \w+:{peer} (?!0A)\w\w (\w+):"
     return sum(int(one, 16) for one in re.findall(line, Path("/proc/net/tcp").read_text()))
 
 

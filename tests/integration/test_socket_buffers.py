@@ -37,8 +37,8 @@ def test_stalled_subscribers_leave_little_in_the_kernel(own_server: Start) -> No
         assert clients[0].read_replies(40) == [encode("message", "c", message)] * 40
 
 
-@pytest.mark.parametrize("limit", ["0", "512mb"])
-def test_with_ample_memory_paused_subscribers_cost_no_client_memory(
+@pytest.mark.parametrize("limit", ["0", "512mb", "256mb"])
+def test_paused_subscribers_cost_no_client_memory_while_their_sockets_fit(
     own_server: Start, limit: str
 ) -> None:
     server = own_server(shards=1, workers=1, extra=(*AMPLE, "--memory-limit", limit))
@@ -54,6 +54,23 @@ def test_with_ample_memory_paused_subscribers_cost_no_client_memory(
     assert evicted(server) == 0
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+def test_idle_connections_do_not_cost_late_readers_their_replies(
+    own_server: Start, workers: int
+) -> None:
+    server = own_server(shards=1, workers=workers, extra=("--memory-limit", "256mb"))
+    assert call(server, "SET", "page", NOISE) == OK
+    with contextlib.ExitStack() as stack:
+        for _ in range(500):
+            stack.enter_context(subscribe(server))  # exempt from `timeout`
+        readers = [stack.enter_context(server.client()) for _ in range(20)]
+        for reader in readers:
+            reader.send(encode("GET", "page"))
+        assert call(server, "CONFIG", "SET", "timeout", 1) == OK
+        until(lambda: info(server, "clients")["connected_clients"] == "501")
+        assert all(reader.read_reply() == bulk(NOISE) for reader in readers)
+
+
 @pytest.mark.parametrize("on_shard_port", [False, True])
 def test_a_reply_outlasts_the_shutdown_of_a_server_that_limits_sockets(
     own_server: Start, on_shard_port: bool
@@ -62,11 +79,15 @@ def test_a_reply_outlasts_the_shutdown_of_a_server_that_limits_sockets(
     server = own_server(shards=1, workers=1, extra=extra)
     node = server.node(0) if on_shard_port else server
     with contextlib.ExitStack() as stack:
-        *idle, consumer = (stack.enter_context(node.client()) for _ in range(300))
-        assert idle[-1].call("RPUSH", "jobs", NOISE) == b":1\r\n"
+        consumer = stack.enter_context(node.client())
+        for _ in range(60):  # they use up the send budget
+            stack.enter_context(subscribe(node))
+        for _ in range(3):
+            assert consumer.call("PUBLISH", "c", NOISE) == b":60\r\n"
+        assert consumer.call("RPUSH", "jobs", NOISE) == b":1\r\n"
         consumer.send(encode("LPOP", "jobs"))
         until(lambda: call(server, "LLEN", "jobs") == b":0\r\n")
-        assert unsent_bytes(node) < len(NOISE) // 2
+        assert unsent_bytes(node, consumer) < len(NOISE) // 2
         server.stop()
         assert consumer.read_reply() == bulk(NOISE)
 
