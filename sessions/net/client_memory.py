@@ -118,7 +118,7 @@ class ClientMemory:
             room = PRESSURE.room_until(Level.REFUSE)
             budget = max(room // INTAKE_SHARE_OF_ROOM, ample // 2, INTAKE_BYTES_MIN)
             must_discard = room < 0 and self._must_discard()
-            if PRESSURE.level >= Level.HOLD_BACK and PRESSURE.is_cache_shrinking:
+            if PRESSURE.is_cache_shrinking and room < PRESSURE.unit_bytes:
                 budget = room = 0
             self._intake.limit(budget, max(room, 0) // self.readers, must_discard)
 

@@ -1,6 +1,7 @@
 """Refuses a write that is still arriving: its rest is read and discarded, and it gets an error."""
 
 cimport cython
+from libc.stdint cimport int32_t
 
 from sessions.core.session cimport Session
 
@@ -15,5 +16,7 @@ cdef class Discard:
     # Return how many of these bytes belong to the command. After its last one, queue the error.
     cdef ssize_t skip(self, Session session, const char *data, size_t n) except -1
 
+# The ID of the incomplete command that the session will run next, or -1.
+cdef int32_t arriving_command(Session session) except -2
 # Drop the incomplete command in the session's input. None: a shortage would not refuse it.
 cdef Discard begin_discard(Session session)

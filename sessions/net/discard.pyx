@@ -16,18 +16,25 @@ from sessions.core.state cimport (
 )
 
 
+cdef int32_t arriving_command(Session session) except -2:
+    cdef Progress progress = session.input.progress
+    if session.state or not (progress.validated and progress.args_left and progress.argc):
+        return -1
+    cdef bytes start = input_data(&session.input)[:min(input_size(&session.input), 64)]
+    cdef bytes name = b"".join(start.split(b"\r\n")[2:3])
+    return max(session.rules.table.find(name, len(name)), -1)
+
+
 cdef Discard begin_discard(Session session):
     cdef Progress progress = session.input.progress
     cdef const char *data = input_data(&session.input)
     cdef size_t size = input_size(&session.input)
-    if session.state or not ring_is_empty(&session.ring) or not (
-            progress.validated and progress.args_left and progress.argc):
+    if not ring_is_empty(&session.ring):
         return None
     if session.attention & (
             ATTENTION_AUTH | ATTENTION_PAUSE | ATTENTION_REFUSE | ATTENTION_SUBSCRIBED):
         return None     # it may have to wait, or get another error
-    cdef bytes name = b"".join(data[:min(size, 64)].split(b"\r\n")[2:3])
-    cdef int32_t id = session.rules.table.find(name, len(name))
+    cdef int32_t id = arriving_command(session)
     cdef const CommandSpec *spec = &session.rules.table.specs[max(id, 0)]
     if id < 0 or spec.renamed or not spec.flags & F.DENYOOM:
         return None

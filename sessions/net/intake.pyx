@@ -1,7 +1,9 @@
 """See intake.pxd."""
 
+from protocol.commands import F
+
 cimport cython
-from libc.stdint cimport SIZE_MAX, int64_t
+from libc.stdint cimport SIZE_MAX, int32_t, int64_t
 
 from protocol.buffer cimport buffer_reserve
 from sessions.buffers.input cimport input_size
@@ -10,7 +12,7 @@ from sessions.core.session cimport (
     ATTENTION_MULTI, CLASS_REPLICA, STATE_BARRIER, STATE_CLOSED, STATE_CLOSING, STATE_PAUSED,
     STATE_SHARD_FULL, STATE_THROTTLED, STATE_UNREAD, Session, is_short,
 )
-from sessions.net.discard cimport Discard, begin_discard
+from sessions.net.discard cimport Discard, arriving_command, begin_discard
 from sessions.net.socket_buffers cimport limit_received, resume_autotuning
 
 cdef enum:
@@ -34,6 +36,7 @@ cdef class Upload:
     cdef int64_t grown_ms
     cdef int64_t brisk_ms
     cdef bint is_finished
+    cdef bint is_read_only
     cdef bint has_turn
     cdef bint is_waiting        # it has input, but no turn
     cdef bint limits_socket     # it has waited, or the client's last upload has
@@ -53,6 +56,11 @@ cdef inline size_t share_of(Session session) noexcept:
         session.input.progress.validated and session.input.progress.args_left > 1 + OPTIONS_MAX)
     return max(expected_bytes(session),
                <size_t>GUESSED_BYTES if is_open_ended else <size_t>SHARE_BYTES_MIN)
+
+
+cdef bint is_read_only(Session session) except -1:
+    cdef int32_t id = -1 if session.attention & ATTENTION_MULTI else arriving_command(session)
+    return id >= 0 and bool(session.rules.table.specs[id].flags & F.READONLY)
 
 
 cdef size_t unanswered_bytes(Session session, Upload upload, bint has_room) noexcept:
@@ -128,7 +136,8 @@ cdef class Intake:
     def limit(self, size_t budget, size_t room, bint must_discard=False):
         """Without room, slow uploads are overtaken less readily, and a stuck shard never is.
 
-        With a budget of 0, only one upload begins in NO_ROOM_SLOW_MS.
+        With a budget of 0, only one upload begins in NO_ROOM_SLOW_MS. Read-only commands add no
+        data, so they go on beside it, one at a time.
         """
         self.is_on, self.budget, self.room, self.must_discard = True, budget, room, must_discard
 
@@ -163,6 +172,7 @@ cdef class Intake:
                 begin_turn(self, session, upload, now_ms)
                 return SIZE_MAX
         upload.is_waiting = upload.limits_socket = True
+        upload.is_read_only = is_read_only(session)
         self.waiting += 1
         limit_received(session.fd, max(self.budget // self.waiting, <size_t>SHARE_BYTES_MIN))
         if self.waiting == 1 and self.on_waiting is not None:
@@ -188,7 +198,7 @@ cdef class Intake:
         cdef list ended = [], admitted = []
         cdef size_t size, leading_size = 0, missing = 0
         cdef int64_t slow_ms = SLOW_MS if self.room else NO_ROOM_SLOW_MS
-        cdef bint may_lead, is_full = False, is_extra
+        cdef bint may_lead, is_full = False, is_extra, admits_read = self.budget == 0
         self.used, self.has_leader = 0, False
         for session, upload in self.uploads.items():
             if session.state & STATE_CLOSED or session.output_class == CLASS_REPLICA:
@@ -217,7 +227,9 @@ cdef class Intake:
             is_full |= self.used + size > self.budget
             is_extra = missing <= self.room and (       # see 5
                 upload.has_turn or now_ms - self.moved_ms > SLOW_MS)
-            if is_full and (
+            if admits_read and upload.is_read_only:
+                admits_read = False
+            elif is_full and (
                 self.has_leader and size * OVERTAKING_FACTOR > leading_size and not is_extra
                 or not (may_lead or upload.has_turn)
             ):
@@ -225,9 +237,10 @@ cdef class Intake:
                 if upload.is_waiting:
                     session.active_ms = now_ms      # it is not idle
                 continue
+            else:
+                self.has_leader, self.led_ms = True, now_ms
+                leading_size = size if is_full else max(leading_size, size)
             self.used += size
-            self.has_leader, self.led_ms = True, now_ms
-            leading_size = size if is_full else max(leading_size, size)
             if upload.is_waiting:
                 admitted.append(session)
             if not upload.has_turn:

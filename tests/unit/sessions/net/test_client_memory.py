@@ -143,11 +143,11 @@ def test_waiting_writes_are_discarded_only_as_a_last_resort(
 
 
 @pytest.mark.parametrize(
-    ("level", "is_shrinking", "waits"),
-    [(Level.HOLD_BACK, True, True), (Level.GIVE_BACK, True, False), (Level.DROP, False, False)],
+    ("room_mib", "is_shrinking", "waits"), [(7, True, True), (8, True, False), (0, False, False)]
 )
-def test_uploads_wait_for_a_cache_only_while_it_shrinks(process, level, is_shrinking, waits):
-    process.board.configure_mock(level=level, is_cache_shrinking=is_shrinking)
+def test_uploads_wait_for_a_cache_only_while_it_shrinks(process, room_mib, is_shrinking, waits):
+    process.board.configure_mock(unit_bytes=8 * MIB, is_cache_shrinking=is_shrinking)
+    process.board.room_until.side_effect = lambda level: room_mib * MIB * (level == Level.REFUSE)
     process.memory = client_memory.ClientMemory(Mock(), intake := Mock(), Mock(), Mock())
     process.check((1, 0))
     assert (intake.limit.call_args.args[0] == 0) == waits

@@ -242,6 +242,22 @@ def test_without_a_budget_only_small_requests_and_one_upload_a_second_are_read(d
     assert driver.advance() == [third.session]
 
 
+def test_without_a_budget_large_reads_go_on_one_at_a_time(driver: Driver):
+    leader, writer, *readers = driver.writers(900, 900, 0, 0)
+    assert leader.read()
+    driver.advance()
+    driver.intake.limit(0, 0)
+    leader.finish()
+    for reader in readers:
+        reader.request = encode("EXISTS", *[driver.rig.key(0)] * 20_000)
+        reader.send()
+    assert [one.read() for one in (writer, *readers)] == [False] * 3
+    for reader in readers:
+        assert driver.advance() == [reader.session]
+        reader.finish()
+    assert driver.advance() == []
+
+
 def test_a_closed_client_gives_up_its_turn_and_its_place(driver: Driver):
     first, second, third = writers = driver.writers(900, 900, 900)
     assert [one.read() for one in writers] == [True, False, False]

@@ -42,7 +42,7 @@ def test_a_closed_client_is_freed_before_the_trim(monkeypatch, is_dropped):
     reference = weakref.ref(sessions[0])
     board = Mock(stall_seconds=3, free_bytes=0, limit_bytes=0, level=Level.REFUSE)
     board.poll.return_value = board.read.return_value = Level.REFUSE
-    board.room_until.return_value = 0
+    board.room_until.return_value, board.is_cache_shrinking = 0, False
     board.claim_drop.return_value = Drop(1, DROPPABLE) if is_dropped else None
     monkeypatch.setattr(memory_account, "PRESSURE", board)
     for name, stub in {
