@@ -273,3 +273,16 @@ def test_a_slow_consumer_is_dropped_and_no_writer_refused(own_server, request_):
             else:
                 pytest.fail("the consumer was never dropped")
         server.kill()
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_long_script_that_stays_below_maxmemory_evicts_nothing(own_server, shards):
+    script = """local value = string.rep('x', 1000000)
+    for n = 1, 230 do redis.call('SET', KEYS[1] .. n, value) end
+    local started = redis.call('TIME')[1] while redis.call('TIME')[1] - started < 2 do end"""
+    options = "--maxmemory", "240mb", "--maxmemory-policy", "volatile-lru"
+    server = start(own_server, *options, shards=shards, limit=512 << 20)
+    with server.client(60) as client:
+        client.pipeline(("SET", number, VALUE, "EX", 1000) for number in range(100))
+        assert client.pipeline([("EVAL", script, 1, "{a}"), ("SET", "{a}", 1)])[1] == OK
+        assert client.call("DBSIZE") == b":331\r\n"

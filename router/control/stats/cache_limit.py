@@ -13,13 +13,16 @@ import time
 from collections.abc import AsyncIterator
 from typing import Final
 
-from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder
-from actors.system.footprint import advised_maxmemory
+from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder, Level
+from actors.system.footprint import advised_maxmemory, process_bytes
 from protocol.settings.eviction import CACHE_CAUSES
 from router.config import Config
 
 BAND_UNITS: Final = 5
 """The share falls from 1 to 0 over this much room, which ends where REFUSE begins."""
+ADVISED_BAND_UNITS: Final = 2
+"""The same for the advised size, which is thus kept until HOLD_BACK. If that size does not fit, the
+cause is mostly gaps, and evicting early would only add to them."""
 SHARE_MIN: Final = 0.1
 """The cache gives up this last share only to avoid DROP, since its gaps may never return."""
 STEP_SHARE_MAX: Final = 0.01
@@ -40,11 +43,15 @@ class CacheLimit:
         """A key of CACHE_CAUSES, or "" while maxmemory applies."""
         if not self.size:
             return ""
-        config, own = self._config, (one for one in Holder if one.name.lower() in CACHE_CAUSES)
+        own = (one for one in Holder if one.name.lower() in CACHE_CAUSES)
         if PRESSURE.held_bytes(holder := max(own, key=PRESSURE.held_bytes)) >= PRESSURE.unit_bytes:
             return holder.name.lower()
-        advice = advised_maxmemory(PRESSURE.limit_bytes, config["io-workers"], config["shards"])
-        return "maxmemory" if config["maxmemory"] > advice else "overhead"
+        return "maxmemory" if self._config["maxmemory"] > self._advice else "overhead"
+
+    @property
+    def _advice(self) -> int:
+        config = self._config
+        return advised_maxmemory(PRESSURE.limit_bytes, config["io-workers"], config["shards"])
 
     def update(self, keys: int, cached: int) -> None:
         """Take one step, given the bytes of all keys and of the evictable ones."""
@@ -52,11 +59,18 @@ class CacheLimit:
         size = maximum = min(config["maxmemory"], PRESSURE.limit_bytes)
         if cached and PRESSURE.is_enforced and not config["replicaof"]:
             spare, before = PRESSURE.spare_bytes, min(self.size or maximum, maximum)
-            size = next_limit(before, maximum, keys, keys - cached, spare, unit)
+            bands = (maximum, BAND_UNITS), (min(maximum, self._advice), ADVISED_BAND_UNITS)
+            size = max(
+                next_limit(min(before, most), most, keys, keys - cached, spare, unit, units * unit)
+                for most, units in bands
+            )
             if PRESSURE.held_bytes(Holder.SNAPSHOTS) >= STEP_BYTES // 2:
                 size = max(size, before)  # it is behind, and would queue the evicted keys too
-            # A fast writer could otherwise use up all the room before the next step.
-            ceiling = keys + max(spare, unit)
+            # A fast writer could otherwise use up all the room before the next step. But `keys`
+            # lags while a long command writes, so always allow what fits beside the processes.
+            processes = process_bytes(config["io-workers"] + config["shards"])
+            fitting = PRESSURE.limit_bytes - PRESSURE.threshold(Level.GIVE_BACK) - processes
+            ceiling = max(keys + max(spare, unit), fitting, self._advice)
             PRESSURE.cache_limit = min(size, ceiling) if min(size, ceiling) < maximum else 0
         else:
             PRESSURE.cache_limit = 0
@@ -85,11 +99,12 @@ async def reserved(size: int) -> AsyncIterator[None]:
         PRESSURE.reserved_bytes -= size
 
 
-def next_limit(limit: int, maximum: int, keys: int, protected: int, spare: int, unit: int) -> int:
+def next_limit(
+    limit: int, maximum: int, keys: int, protected: int, spare: int, unit: int, band: int
+) -> int:
     """Return the limit for the next 100 ms. `spare` is the room before REFUSE, in bytes."""
     if (span := maximum - protected) <= 0:
         return maximum
-    band = BAND_UNITS * unit
     target = protected + span * min(max(spare / band, SHARE_MIN * (spare > -unit)), 1)
     # A step is at most the room that is missing or left over, or the limit would oscillate.
     if target < limit:

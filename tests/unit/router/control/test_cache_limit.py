@@ -38,13 +38,33 @@ def cache(monkeypatch):
 
 @pytest.mark.parametrize(
     ("protected_mb", "free_mb", "keys_mb"),
-    [(0, 80, 400), (0, 55, 200), (0, 25, 40), (200, 55, 300), (200, 25, 220)],
+    [
+        (0, 80, 400),
+        (0, 70, 320),
+        (0, 55, 274),
+        (0, 40, 137),
+        (0, 25, 40),
+        (200, 55, 300),
+        (200, 25, 220),
+    ],
 )
 def test_the_limit_settles_even_if_no_page_returns(cache, protected_mb, free_mb, keys_mb):
     cache.protected = protected_mb * MB
     sizes = cache.run(400, free_mb)
     assert sizes[-1] == pytest.approx(keys_mb, abs=0.1)
     assert min(sizes) >= keys_mb - 0.1
+
+
+@pytest.mark.parametrize(("free_mb", "keys_mb"), [(79, 270), (50, 270), (49, 256.5), (40, 135)])
+def test_a_cache_within_the_advice_shrinks_only_from_step_two(cache, free_mb, keys_mb):
+    cache.config["maxmemory"] = cache.keys = 270 * MB
+    assert min(cache.run(400, free_mb)) == pytest.approx(keys_mb, abs=0.1)
+
+
+@pytest.mark.parametrize(("free_mb", "keys_mb"), [(150, 325), (79, 325), (50, 274)])
+def test_keys_that_a_long_command_has_yet_to_report_are_not_evicted(cache, free_mb, keys_mb):
+    cache.keys = 50 * MB
+    assert cache.run(1, free_mb) == [keys_mb]
 
 
 def test_the_last_of_the_cache_goes_before_writes_are_refused(cache):
