@@ -440,7 +440,7 @@ cdef class Reactor(Poller):
         """Let the kernel take the output that the send budget has kept here, up to `size` more."""
         cdef Session session
         size += self.send_budget.used
-        for _ in range(SOCKET_BYTES_MAX // SEND_BYTES_MAX if self.send_budget.size and size else 0):
+        if self.send_budget.size and size:
             for session in self.send_budget.review(size, self.dispatcher.sessions):
                 if session.fd >= 0:
                     self._send(session)
@@ -671,7 +671,8 @@ cdef class Reactor(Poller):
         if unlikely(self._write(session, SEND_BYTES_MAX)) and self.send_budget.size:
             more = self.send_budget.begin_write(session)
             if more:
-                self._write(session, min(more, <int64_t>SEND_BYTES_MAX))
+                # As much as possible, because a reply that is only partly sent is in memory twice.
+                self._write(session, min(more, <int64_t>SOCKET_BYTES_MAX))
                 self.send_budget.end_write(session)
         if unlikely(session.fd < 0):
             return 0

@@ -20,6 +20,6 @@ cdef class SendBudget:
     cdef int64_t begin_write(self, Session session) except -1
     cdef int end_write(self, Session session) except -1
     cdef int forget(self, Session session) except -1
-    # Set the size and measure the sockets again. Return the sessions that can now write more.
-    # O(charges), or O(sessions) if the limit begins or ends.
+    # Set the size and measure the sockets again. Return the sessions that can now write more,
+    # shortest backlog first. O(charges log charges), plus O(sessions) if the limit begins or ends.
     cdef list review(self, int64_t size, list sessions)

@@ -3,7 +3,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from sessions.buffers.output cimport output_empty
+from sessions.buffers.output cimport output_bytes, output_empty
 from sessions.core.session cimport CLASS_REPLICA, Session
 from sessions.net.socket_buffers cimport limit_unsent, socket_bytes
 
@@ -14,6 +14,10 @@ cdef enum:
 cdef inline bint has_own_socket(Session session) noexcept:
     """A replica's socket belongs to the replicator."""
     return session.fd >= 0 and session.output_class != CLASS_REPLICA
+
+
+def _backlog_bytes(Session session):
+    return output_bytes(&session.output)
 
 
 cdef int64_t charge(SendBudget budget, Session session) except -1:
@@ -66,7 +70,7 @@ cdef class SendBudget:
                 self.forget(session)
             elif not output_empty(&session.output):
                 behind.append(session)
-        return behind if self.used < size else []
+        return sorted(behind, key=_backlog_bytes) if self.used < size else []
 
     def check(self):
         """Raise AssertionError if an invariant is broken. O(charges)"""

@@ -106,6 +106,19 @@ def test_the_budget_passes_to_the_next_reader(stack, first_one):
     assert second.socket_bytes > 2 * UNBUDGETED_BYTES
 
 
+def test_at_exit_a_short_reply_goes_before_a_long_backlog(stack):
+    rig = Rig()
+    stalled, consumer = Reader(rig, stack), Reader(rig, stack)
+    rig.reactor.set_send_budget(1)
+    stalled.request(bytes(3 * MIB))
+    consumer.request(bytes(MIB // 2))
+    rig.reactor.flush_before_exit(MIB)
+    consumer.session.abort()
+    consumer.ours.close()
+    while consumer.expected:
+        consumer.read()
+
+
 def test_sockets_are_limited_only_near_a_shortage(stack, monkeypatch):
     rig, pressure = Rig(), Mock(is_enforced=True, unit_bytes=8 * MIB)
     monkeypatch.setattr(connections, "PRESSURE", pressure)
