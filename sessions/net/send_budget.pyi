@@ -1,3 +1,6 @@
+from typing import final
+
+@final
 class SendBudget:
     @property
     def size(self) -> int: ...
