@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -76,7 +76,9 @@ class Configurator:
     bus: Bus | None
     member: Member | None
     auto_maxmemory: AutoMaxmemory
-    _shard_count_lock: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
+
+    def __post_init__(self) -> None:
+        self._shard_count_lock = asyncio.Lock()
 
     async def set_directives(
         self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
