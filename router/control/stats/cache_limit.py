@@ -87,12 +87,16 @@ class CacheLimit:
 
 @contextlib.asynccontextmanager
 async def reserved(size: int) -> AsyncIterator[None]:
-    """Have a tight cache make room for what the block allocates, and wait a moment for that."""
+    """Have a tight cache make room for what the block allocates, and wait while pages return."""
     PRESSURE.reserved_bytes += size
     try:
-        if PRESSURE.is_enforced and PRESSURE.spare_bytes < 0:
+        reached, unit = PRESSURE.spare_bytes, PRESSURE.unit_bytes
+        if PRESSURE.is_enforced and reached < 0:
             PRESSURE.expect_eviction()
-        while PRESSURE.is_cache_shrinking and PRESSURE.spare_bytes < 0:  # noqa: ASYNC110
+        while PRESSURE.is_cache_shrinking and (spare := PRESSURE.spare_bytes) < unit:
+            if spare >= reached + unit:
+                reached = spare
+                PRESSURE.expect_eviction()
             await asyncio.sleep(0.05)
         yield
     finally:

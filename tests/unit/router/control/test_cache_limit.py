@@ -143,7 +143,7 @@ def test_only_a_tight_cache_is_expected_to_shrink_at_step_two(cache, free_mb, is
 
 
 @pytest.mark.parametrize(
-    ("overhead_mb", "free_mb", "keys_mb"), [(0, None, 400), (65, None, 350), (0, 70, 262)]
+    ("overhead_mb", "free_mb", "keys_mb"), [(0, None, 400), (65, None, 340), (0, 70, 262)]
 )
 def test_a_new_process_waits_only_while_the_cache_makes_room(
     cache, monkeypatch, overhead_mb, free_mb, keys_mb
@@ -178,3 +178,21 @@ def test_a_new_process_waits_for_eviction_only_under_memory_protection(
     cache.leave(60)
     monkeypatch.setattr(cache_limit.asyncio, "sleep", tick)
     assert asyncio.run(start()) - began == EVICTION_MS * is_enforced
+
+
+@pytest.mark.parametrize(("mb_per_second", "waited_ms"), [(10, 3500), (4, EVICTION_MS)])
+def test_a_new_process_waits_longer_if_pages_are_returning(
+    cache, monkeypatch, mb_per_second, waited_ms
+):
+    async def tick(_):
+        cache.now_ms += 100
+        cache.run(1, 60 + (cache.now_ms - began) * mb_per_second / 1000)
+
+    async def start():
+        async with cache_limit.reserved(55 * MB):
+            return cache.now_ms
+
+    cache.run(1, 60)
+    began = cache.now_ms
+    monkeypatch.setattr(cache_limit.asyncio, "sleep", tick)
+    assert asyncio.run(start()) - began == waited_ms
