@@ -568,7 +568,8 @@ cdef class LocalDispatcher(Dispatcher):
     cdef bint memory_full(self) except -1:
         cdef Runner runner = self.executor.runner
         return (self.memory_maximum or runner.memory_limit.is_pressed) and (
-            not runner.memory_limit.make_room())
+            runner.memory_limit.is_full if self.executor.locks.has_whole
+            else not runner.memory_limit.make_room())
 
     cdef int submit_exec(self, Session session, const char *raw) except -1:
         """Run the queue here and now, unless a key is locked or the router must be asked."""

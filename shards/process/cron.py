@@ -201,7 +201,7 @@ class Cron:
         def step() -> bool:  # as long as maxmemory-eviction-tenacity says
             nonlocal unfinished
             before = limit.evictor.evicted
-            unfinished = limit.keep()
+            unfinished = limit.keep(may_evict=not self.executor.locks.has_whole)
             return unfinished and limit.evictor.evicted > before  # no lock ends within a slice
 
         if limit.maximum:

@@ -321,3 +321,15 @@ def test_a_new_limit_starts_to_evict_before_its_reply(server: Server, last: str)
         for name in sorted(settings, key=last.__eq__):
             assert client.call("CONFIG", "SET", name, settings[name]) == b"+OK\r\n"
         assert info(client, "evicted_keys") > before
+
+
+@pytest.mark.parametrize("on_shard_port", [False, True])
+def test_nothing_is_evicted_while_an_exec_waits_for_the_router(server_pool, on_shard_port):
+    server = server_pool.get(Configuration(shards=1, extra=("--cluster-enabled", "yes")))
+    waits = [("CONFIG", "GET", "timeout")] * 2000  # longer than a period of background eviction
+    block = [("MULTI",), ("SETRANGE", "large", 8 * MIB, "x"), *waits, ("DEL", "large"), ("EXEC",)]
+    with (server.node(0) if on_shard_port else server).client(60) as client:
+        limit(client, "allkeys-random", 2 * MIB)
+        reply = client.pipeline(block)[-1]
+        client.call("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+    assert reply[-4:] == b":1\r\n"

@@ -507,7 +507,7 @@ cdef class MemoryLimit:
         """The part of this shard's used_memory that does not count towards the limit."""
         return self.transit_bytes + duplicate_overhead(self)
 
-    def keep(self):
+    def keep(self, bint may_evict=True):
         """Evict what is above the limit, outside of commands; whether there is more to do."""
         if self.maximum == 0 or self.is_replaying:
             self.publish()      # a limit that is set later must not meet stale stats
@@ -516,7 +516,8 @@ cdef class MemoryLimit:
         self._synchronize()
         cdef uint64_t evicted = self.evictor.evicted
         cdef bint is_full = self.is_full    # an EXEC that waits for the router keeps its verdict
-        self.make_room()
+        if may_evict:
+            self.make_room()
         self.is_full = is_full
         if self.page is not None:
             publish_usage(self, self.evictor.evicted != evicted)
