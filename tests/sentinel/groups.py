@@ -51,9 +51,11 @@ class Group:
         return process
 
     def primary(self):
-        """Wait until the sentinel sees that both replicas have synced, and return the primary."""
+        """Wait until both replicas have synced and none is isolated, and return the primary."""
 
         def settled():
+            if any(info(one).get("sentinel_state") == "isolated" for one in self.servers):
+                return False
             found = [one for one in self.servers if info(one)["role"] == "master"]
             is_known = len(found) == 1 and self.sentinel.primary_port() == found[0].port
             has_replicas = is_known and len(found[0].ask("ROLE")[2]) == 2
