@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 from collections.abc import Iterator
 from typing import Final
 
@@ -122,6 +123,10 @@ class ManualReplica:
     def __exit__(self, *_: object) -> None:
         self._input.close()
         self._client.close()
+
+    def limit_receive_buffer(self) -> None:
+        """Call this before a sync, which can grow the buffer to 32 MB on newer kernels."""
+        self._client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
 
     def send(self, data: bytes) -> None:
         self._client.socket.sendall(data)

@@ -193,6 +193,7 @@ def test_a_replica_may_lag_by_more_than_is_free(kind):
 @pytest.mark.parametrize("reaches_limit", [False, True])
 def test_the_memory_of_a_dropped_replica_returns(reaches_limit):
     with full_primary() as primary, ManualReplica(primary.server, "capa", "eof") as frozen:
+        frozen.limit_receive_buffer()
         assert frozen.psync() == "+FULLRESYNC"
         frozen.read_diskless_rdb()
         frozen.ack()
