@@ -118,10 +118,8 @@ class Configurator:
         Key groups that are learned for a split stay even if it then fails, and the error says so.
         """
         has_learned = False
-        # Planning a resize takes seconds, and a later count must not overtake it.
-        is_resize = _names_shards(pairs) and not in_exec
         try:
-            async with self._shard_count_lock if is_resize else contextlib.nullcontext():
+            async with self._in_order(_names_shards(pairs) and not in_exec):
                 if count := await self._admit(pairs, local, in_exec):
                     has_learned = await self.placement.prepare(count)
                 if has_learned:  # keys have changed their slots
@@ -133,6 +131,10 @@ class Configurator:
             if has_learned:
                 raise SetError(f"{str(error).removesuffix('.')}. {RULES_KEPT}") from None
             raise
+
+    def _in_order(self, is_resize: bool) -> contextlib.AbstractAsyncContextManager[None]:
+        """Planning a resize takes seconds, and a later one must not overtake it."""
+        return self._shard_count_lock if is_resize else contextlib.nullcontext()
 
     async def _apply(
         self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool, keeps_users: bool
@@ -208,21 +210,22 @@ class Configurator:
 
         `in_exec` means that the request comes from inside an EXEC.
         """
-        if 0 <= number < self.resizer.wanted > 1:
-            await self._admit([(b"shards", b"%d" % (self.resizer.wanted - 1))], False, in_exec)
-        async with self.scheduler.run(Operation.CONFIGURE):
-            count = self.resizer.choose(number)
-            try:
-                changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
-                await self._change(changes, in_exec)
-            except SetError:
-                self.resizer.forget_choice()
-                raise
+        async with self._in_order(not in_exec):
+            if 0 <= number < self.resizer.wanted > 1:
+                await self._admit([(b"shards", b"%d" % (self.resizer.wanted - 1))], False, in_exec)
+            async with self.scheduler.run(Operation.CONFIGURE):
+                count = self.resizer.choose(number)
+                try:
+                    changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
+                    await self._change(changes, in_exec)
+                except SetError:
+                    self.resizer.forget_choice()
+                    raise
 
     async def _admit(self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool) -> int:
         """Return the new shard count in `pairs`, or 0. Raises SetError if it does not fit.
 
-        This takes no lock, as it is O(keys).
+        This is O(keys), so it must not hold up changes of other directives.
         """
         if _names_shards(pairs):
             count = self._check(pairs, local, in_exec).get("shards", AUTO)

@@ -177,14 +177,17 @@ def test_whoever_dies_meanwhile_all_data_are_there(own_server: Start, victim: st
         one.check()
 
 
-@pytest.mark.parametrize("last", [1, 2])
-def test_a_later_shard_count_does_not_overtake_an_earlier_one(own_server: Start, last: int) -> None:
+@pytest.mark.parametrize(
+    ("later", "last"),
+    [("CONFIG SET shards 1", 1), ("CONFIG SET shards 2", 2), ("SHARDIS REMOVE-SHARD 1", 2)],
+)
+def test_a_later_shard_count_does_not_overtake_an_earlier_one(own_server, later, last):
     server = own_server(shards=1, workers=1)
     with server.client(PATIENCE_SECONDS) as first, server.client(PATIENCE_SECONDS) as second:
         with Load(server):
             first.send(encode("CONFIG", "SET", "shards", 3))
             time.sleep(0.2)  # it samples the traffic before it splits
-            set_number(second, "shards", last)
+            assert second.call(*later.split()) == b"+OK\r\n"
             assert first.read_reply() == b"+OK\r\n"
         until(lambda: not state(second)["changing"], PATIENCE_SECONDS)
     assert len(shards_of(server)) == last
