@@ -59,9 +59,10 @@ class SpillDisk:
 
     @property
     def is_usable(self) -> bool:
-        """Whether a write is worth trying."""
+        """Whether a write is allowed, and worth trying."""
         is_due = not self.problem or time.monotonic() >= self._retry_at
-        return is_due and PRESSURE.is_enforced
+        is_persistent = bool(self._settings["appendonly"] or self._settings["save"])
+        return is_due and (PRESSURE.is_enforced or is_persistent)
 
     @property
     def reserved_bytes(self) -> int:

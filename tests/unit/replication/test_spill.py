@@ -199,6 +199,21 @@ def test_a_hung_write_stops_neither_reads_nor_closing(tmp_path, monkeypatch):
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("settings", [{"appendonly": True}, {"save": ((60, 1),)}])
+def test_a_persistent_server_spills_without_memory_protection(tmp_path, settings):
+    async def scenario():
+        rig = Rig(tmp_path, **settings)
+        PRESSURE.configure(0, is_enforced=False)
+        try:
+            assert await asyncio.wait_for(rig.write(), 20)
+        finally:
+            PRESSURE.configure(0, is_enforced=True)
+            rig.spill.close()
+        assert await rig.open_files() == 0
+
+    asyncio.run(scenario())
+
+
 def test_nothing_is_written_without_memory_protection(tmp_path):
     async def scenario():
         rig = Rig(tmp_path)
