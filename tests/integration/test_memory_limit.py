@@ -333,3 +333,17 @@ def test_nothing_is_evicted_while_an_exec_waits_for_the_router(server_pool, on_s
         reply = client.pipeline(block)[-1]
         client.call("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
     assert reply[-4:] == b":1\r\n"
+
+
+def test_another_clients_block_evicts_nothing_during_an_exec_on_a_shard_port(server_pool):
+    node = server_pool.get(Configuration(shards=1, extra=("--cluster-enabled", "yes"))).node(0)
+    waits = [("CONFIG", "GET", "timeout")] * 2000
+    with node.client(60) as client, node.client(60) as other:
+        limit(client, "allkeys-random", 2 * MIB)
+        client.pipeline([("MULTI",), ("SETRANGE", "large", 8 * MIB, "x"), *waits, ("DEL", "large")])
+        other.call("MULTI")
+        client.send(encode("EXEC"))
+        queued = {other.call("SET", "small", 1) for _ in range(200)}
+        reply = client.read_reply()
+        client.call("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+    assert (reply[-4:], queued) == (b":1\r\n", {b"+QUEUED\r\n"})
