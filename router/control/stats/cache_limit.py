@@ -67,7 +67,7 @@ class CacheLimit:
             if PRESSURE.held_bytes(Holder.SNAPSHOTS) >= STEP_BYTES // 2:
                 size = max(size, before)  # it is behind, and would queue the evicted keys too
             # A fast writer could otherwise use up all the room before the next step. But `keys`
-            # lags while a long command writes, so always allow what fits beside the processes.
+            # lags while one long command writes, so always allow what fits beside the processes.
             processes = process_bytes(config["io-workers"] + config["shards"])
             fitting = PRESSURE.limit_bytes - PRESSURE.threshold(Level.GIVE_BACK) - processes
             ceiling = max(keys + max(spare, unit), fitting, self._advice)

@@ -42,6 +42,7 @@ class MemoryMonitor:
         self._retried_bytes = 0  # the same for their last attempt
         self._key_bytes = partial(plan.page.total, "limited_memory")
         self._cached_bytes = partial(plan.eviction_board.evictable_bytes, plan.page)
+        self._unpublished_bytes = partial(plan.eviction_board.unpublished_bytes, plan.page)
         self._unlisted = shared_words(1)  # the memory of the dashboard, which has no vitals
         self._logged = Level.AMPLE
         self._short_at = self._ignored_at = -CALM_SECONDS
@@ -60,7 +61,7 @@ class MemoryMonitor:
     async def run(self) -> None:
         keys = 0
         while True:
-            before, keys = keys, self._key_bytes()
+            before, keys = keys, self._unpublished_bytes() + self._key_bytes()
             self.apply()
             self._stats.resident.refresh()
             PRESSURE.poll()

@@ -32,6 +32,7 @@ cdef enum:
     ALLOWANCE = 100             # other shards are trusted with an excess of maximum / ALLOWANCE,
     ALLOWANCE_BYTES = 32 << 20  # or with what clients can write while one is descheduled
     PRECISION = 2048            # the published usages add up to within maximum / PRECISION
+    GROWTH_STEP_BYTES = 1 << 20  # between two reports of a running block or script
     KEYS_PER_CHECK = 16         # evicted between two checks of the clock and the other shards
     WALKED_KEYS_PER_MS = 40     # keys with a TTL that the timer measures: about 0.3 % of a CPU
     WALKED_KEYS_MAX = 4096      # at once
@@ -247,6 +248,8 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
         atomic_store(line + <int>PROCESS_MEMORY_STATE, state)
         atomic_store(published_rules, rules)    # last, so that readers find the offer with them
         board_announce(limit.board)
+    if unlikely(limit.unpublished):
+        limit.unpublished = board_offer(limit.board, limit.index).unpublished = 0
 
 
 cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
@@ -436,6 +439,18 @@ cdef class MemoryLimit:
         """Let the other processes know what this shard uses, before its replies do. O(databases)"""
         if self.page is not None:
             publish_usage(self, False)
+
+    cdef void report_growth(self) noexcept:
+        """Tell the router what a block or script has added so far, or it would blame overhead.
+
+        This is not `publish`, because other shards must not evict or refuse for temporary keys.
+        """
+        if self.page is None:
+            return
+        cdef int64_t growth = <int64_t>counted(self) - atomic_load(
+            page_shard(self.page, self.index) + <int>PROCESS_LIMITED_MEMORY)
+        if unlikely(growth >= self.unpublished + <int64_t>GROWTH_STEP_BYTES):
+            self.unpublished = board_offer(self.board, self.index).unpublished = growth
 
     cdef bint make_room(self) except -1:
         """Whether a command that needs memory may run: it is within the limit, or about to be.
