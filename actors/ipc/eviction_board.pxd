@@ -25,7 +25,6 @@ cdef struct Offer:
     double finish       # the turnover after its next few evictions
     uint64_t bytes      # of the keys that it may evict
     uint64_t rules      # the settings under which it made this offer, or made none
-    int64_t unpublished  # bytes that its running block or script has added to the usage
 
 cdef class EvictionBoard:
     cdef char *base     # owned mapping: the version, then one cache line per shard

@@ -33,16 +33,11 @@ cdef class EvictionBoard:
                 total += board_offer(self, shard).bytes
         return total
 
-    def unpublished_bytes(self, SharedPage page not None):
-        """What running blocks and scripts have added to the usage in `page`. O(shards)"""
-        return sum([board_offer(self, shard).unpublished for shard in range(page_shards(page))])
-
     def withdraw(self, int shard):
         """Stop other shards from leaving eviction to a dead one."""
         if not 0 <= shard < SHARDS_MAX:
             raise IndexError("no such shard")
         board_offer(self, shard).rules = RULES_NONE
-        board_offer(self, shard).unpublished = 0
 
     def check(self):
         """Raise AssertionError if an invariant is broken. No shard may be publishing."""

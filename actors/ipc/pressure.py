@@ -85,6 +85,7 @@ SUSPENSION_MS_MAX: Final = 30_000
 """A longer shortage is how the server was sized, and work must go on."""
 
 CACHE_LIMIT_WORD: Final = 3
+RESTORED_LIMIT_WORD: Final = 4
 _HELD, STALLED, SLOW, DROPPABLE, _REPORTED_MS, _REPORT_FIELDS = range(6)
 
 
@@ -102,19 +103,20 @@ class _Word:
 
 
 class Pressure:
-    """The level of memory pressure, and who holds what. Native code reads the first four words."""
+    """The level of memory pressure, and who holds what. Native code reads the first five words."""
 
     level = _Word(0)  # whose remedies apply, as of the last reading
     is_refusing = _Word(1)  # whether to answer -OOM; a neighbour does not cause that
     client_budget = _Word(2)  # the room before HOLD_BACK, for one client's output; 0: no limit
     cache_limit = _Word(CACHE_LIMIT_WORD)  # shards evict down to it, but never refuse; 0: none
-    reserved_bytes = _Word(4)  # the cache must free them for a process that is about to start
-    limit_bytes, free_bytes, unit_bytes = _Word(5), _Word(6), _Word(7)
-    ignores_stated_limit = _Word(8)  # what cannot be evicted exceeds it, so no drop could help
-    _own_free, _most_free, _full_keys = _Word(9), _Word(10), _Word(11)
-    _stated, _maxmemory, _is_off = _Word(12), _Word(13), _Word(14)
-    _peak_level, _due_ms, _ample_ms = _Word(15), _Word(16), _Word(17)
-    _dropped_ms, _free_at_drop, _shrunk_ms = _Word(18), _Word(19), _Word(20)
+    restored_limit = _Word(RESTORED_LIMIT_WORD)  # a shard undoes a cut that missed its new keys
+    reserved_bytes = _Word(5)  # the cache must free them for a process that is about to start
+    limit_bytes, free_bytes, unit_bytes = _Word(6), _Word(7), _Word(8)
+    ignores_stated_limit = _Word(9)  # what cannot be evicted exceeds it, so no drop could help
+    _own_free, _most_free, _full_keys = _Word(10), _Word(11), _Word(12)
+    _stated, _maxmemory, _is_off = _Word(13), _Word(14), _Word(15)
+    _peak_level, _due_ms, _ample_ms = _Word(16), _Word(17), _Word(18)
+    _dropped_ms, _free_at_drop, _shrunk_ms = _Word(19), _Word(20), _Word(21)
 
     def __init__(self) -> None:
         self._begin(Vitals(), int, int)

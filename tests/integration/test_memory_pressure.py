@@ -288,13 +288,15 @@ def test_a_long_script_that_stays_below_maxmemory_evicts_nothing(own_server, sha
         assert client.call("DBSIZE") == b":331\r\n"
 
 
-def test_a_long_block_costs_a_tight_cache_no_more_than_does_not_fit(own_server):
+@pytest.mark.parametrize(("shards", "keys"), [(1, 1700), (2, 1500)])
+def test_a_long_block_costs_a_tight_cache_little_more_than_does_not_fit(own_server, shards, keys):
     options = "--maxmemory", "200mb", "--maxmemory-policy", "allkeys-lru"
-    server = start(own_server, *options, shards=1, limit=256 << 20)
+    server = start(own_server, *options, shards=shards, limit=256 << 20)
     pause = "EVAL", "local stop = os.clock() + 0.7 while os.clock() < stop do end", 0
     with server.client(60) as client:
-        client.pipeline(("SET", number, bytes(100_000)) for number in range(100))
-        writes = [("BITOP", "NOT", number, 0) for number in range(100, 1700)]
-        assert client.pipeline([("MULTI",), *writes, pause, ("EXEC",)])[-1].startswith(b"*1601")
+        client.pipeline(("SET", f"{{a}}{number}", bytes(100_000)) for number in range(100))
+        writes = [("BITOP", "NOT", f"{{a}}{number}", "{a}0") for number in range(100, keys)]
+        reply = client.pipeline([("MULTI",), *writes, pause, ("EXEC",)])[-1]
+        assert reply.count(b":100000") == len(writes)
         time.sleep(1)
-        assert int(client.call("DBSIZE")[1:]) > 1300
+        assert int(client.call("DBSIZE")[1:]) > keys - 400

@@ -263,8 +263,26 @@ def test_a_reduced_cache_limit_evicts_but_leaves_the_room_of_maxmemory(monkeypat
     for number in range(8000):
         shards.write(number, b"key:%d" % number, VALUE, START_MS * 2 if number % 4 > 1 else -1)
     before = shards.used()
+    monkeypatch.setattr(PRESSURE, "restored_limit", 0)
     for reduction, evicted in (2 * MIB, 2 * MIB), (6 * MIB, 4 * MIB):
         monkeypatch.setattr(PRESSURE, "cache_limit", before - reduction)
         shards.settle()
         assert before - shards.used() == pytest.approx(evicted, rel=0.15)
         assert all(limit.can_fit(8 * MIB) for limit in shards.limits)
+
+
+@pytest.mark.parametrize(("written_mb", "kept_mb"), [(7, 20), (9, 29), (14, 30)])
+def test_a_cut_that_missed_much_growth_falls_back_to_the_limit_before(
+    monkeypatch, written_mb, kept_mb
+):
+    shards = Shards(2, b"volatile-lru", 64 * MIB)
+    while shards.used() < 20 * MIB:
+        shards.write(1, b"key:%d" % shards.used(), bytes(50_000), START_MS * 2)
+    monkeypatch.setattr(PRESSURE, "cache_limit", 30 * MIB)
+    shards.settle()
+    monkeypatch.setattr(PRESSURE, "restored_limit", 0)
+    PRESSURE.cache_limit = shards.used() + 1
+    shards.limits[0].keep()  # as between two attempts of a block
+    shards.write(0, b"large", bytes(written_mb * MIB))
+    shards.settle()
+    assert shards.used() / MIB == pytest.approx(kept_mb, abs=0.7)

@@ -53,12 +53,15 @@ class CacheLimit:
         config = self._config
         return advised_maxmemory(PRESSURE.limit_bytes, config["io-workers"], config["shards"])
 
-    def update(self, keys: int, cached: int) -> None:
-        """Take one step, given the bytes of all keys and of the evictable ones."""
+    def update(self, keys: int, cached: int, restored: int = 0) -> None:
+        """Take one step, given the bytes of all keys and of the evictable ones.
+
+        `restored` is PRESSURE.restored_limit from before those were read.
+        """
         config, unit, now = self._config, PRESSURE.unit_bytes, time.monotonic()
         size = maximum = min(config["maxmemory"], PRESSURE.limit_bytes)
         if cached and PRESSURE.is_enforced and not config["replicaof"]:
-            spare, before = PRESSURE.spare_bytes, min(self.size or maximum, maximum)
+            spare, before = PRESSURE.spare_bytes, min(max(self.size or maximum, restored), maximum)
             bands = (maximum, BAND_UNITS), (min(maximum, self._advice), ADVISED_BAND_UNITS)
             size = max(
                 next_limit(min(before, most), most, keys, keys - cached, spare, unit, units * unit)
@@ -67,13 +70,15 @@ class CacheLimit:
             if PRESSURE.held_bytes(Holder.SNAPSHOTS) >= STEP_BYTES // 2:
                 size = max(size, before)  # it is behind, and would queue the evicted keys too
             # A fast writer could otherwise use up all the room before the next step. But `keys`
-            # lags while one long command writes, so always allow what fits beside the processes.
+            # lags while a long command writes, so always allow what fits beside the processes.
             processes = process_bytes(config["io-workers"] + config["shards"])
             fitting = PRESSURE.limit_bytes - PRESSURE.threshold(Level.GIVE_BACK) - processes
             ceiling = max(keys + max(spare, unit), fitting, self._advice)
             PRESSURE.cache_limit = min(size, ceiling) if min(size, ceiling) < maximum else 0
         else:
             PRESSURE.cache_limit = 0
+        if restored:
+            PRESSURE.restored_limit = 0
         self.size = size if size < maximum else 0
         if 0 < self.size < keys * (1 + STEP_SHARE_MAX):
             if not self._evicted_at:

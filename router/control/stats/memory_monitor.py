@@ -42,7 +42,6 @@ class MemoryMonitor:
         self._retried_bytes = 0  # the same for their last attempt
         self._key_bytes = partial(plan.page.total, "limited_memory")
         self._cached_bytes = partial(plan.eviction_board.evictable_bytes, plan.page)
-        self._unpublished_bytes = partial(plan.eviction_board.unpublished_bytes, plan.page)
         self._unlisted = shared_words(1)  # the memory of the dashboard, which has no vitals
         self._logged = Level.AMPLE
         self._short_at = self._ignored_at = -CALM_SECONDS
@@ -61,11 +60,12 @@ class MemoryMonitor:
     async def run(self) -> None:
         keys = 0
         while True:
-            before, keys = keys, self._unpublished_bytes() + self._key_bytes()
+            restored = PRESSURE.restored_limit
+            before, keys = keys, self._key_bytes()
             self.apply()
             self._stats.resident.refresh()
             PRESSURE.poll()
-            self._stats.cache_limit.update(keys, self._cached_bytes())
+            self._stats.cache_limit.update(keys, self._cached_bytes(), restored)
             self._log(PRESSURE.take_peak(), time.monotonic())
             self._resume_indexes()
             await next_tick(IDLE_SECONDS if keys == before else TICK_SECONDS)

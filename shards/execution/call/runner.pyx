@@ -557,9 +557,7 @@ cdef class Runner:
                 or self.foreign(call)):
             self.refuse_foreign(call, out)
             return True
-        if self.guards & GUARD_MEMORY and (self.depth or call.flags & (RUN_MULTI | RUN_ATOMIC | RUN_COMMIT)):
-            self.memory_limit.report_growth()
-        elif (self.guards & GUARD_MEMORY
+        if (self.guards & GUARD_MEMORY and self.depth == 0 and not call.flags & (RUN_MULTI | RUN_ATOMIC | RUN_COMMIT)
                 and not self.memory_limit.make_room() and not call.flags & (RUN_INTERNAL | RUN_TRANSACTION)
                 and self.table.specs[call.id].flags & FLAG_DENYOOM):
             error = CONTAINER_FULL if self.memory_limit.is_pressed else OUT_OF_MEMORY

@@ -76,7 +76,7 @@ cdef class MemoryLimit:
     cdef const int64_t *is_refusing     # likewise
     cdef bint is_pressed                # this batch refuses what needs memory, whatever the keys use
     cdef bint is_full                   # the last `make_room` failed
-    cdef int64_t unpublished            # see Offer
+    cdef uint64_t recent_cache_limit    # see `follow_cache_limit`
     cdef double turnover                # see Offer
     cdef uint64_t sampled_keys          # evictable keys when it last sampled them for its offer
     cdef uint64_t missed_bar            # a score that a fresh sample did not reach; 0: none
@@ -91,7 +91,6 @@ cdef class MemoryLimit:
     cdef void count_also(self, object tracking, const uint64_t *bytes) noexcept
     cdef void refresh(self) noexcept
     cpdef void publish(self) noexcept
-    cdef void report_growth(self) noexcept
     cdef bint make_room(self) except -1
     cdef void begin_transit(self) noexcept
     cdef void end_transit(self, int64_t *balance) noexcept

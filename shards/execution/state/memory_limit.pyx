@@ -2,7 +2,7 @@
 
 from zlib import crc32
 
-from actors.ipc.pressure import CACHE_LIMIT_WORD, PRESSURE
+from actors.ipc.pressure import CACHE_LIMIT_WORD, PRESSURE, RESTORED_LIMIT_WORD
 
 cimport cython
 from libc.math cimport fabs
@@ -32,7 +32,7 @@ cdef enum:
     ALLOWANCE = 100             # other shards are trusted with an excess of maximum / ALLOWANCE,
     ALLOWANCE_BYTES = 32 << 20  # or with what clients can write while one is descheduled
     PRECISION = 2048            # the published usages add up to within maximum / PRECISION
-    GROWTH_STEP_BYTES = 1 << 20  # between two reports of a running block or script
+    UNREPORTED_BYTES = 8 << 20  # a cut of the cache that missed this much growth is undone
     KEYS_PER_CHECK = 16         # evicted between two checks of the clock and the other shards
     WALKED_KEYS_PER_MS = 40     # keys with a TTL that the timer measures: about 0.3 % of a CPU
     WALKED_KEYS_MAX = 4096      # at once
@@ -46,6 +46,7 @@ cdef double LEAD_MAX = 1.0 / 4
 cdef uint64_t SLOT_INDEX_BYTES = SLOTS * (sizeof(void *) + sizeof(uint32_t))
 cdef uint64_t nothing_tracked = 0
 cdef int cache_limit_word = CACHE_LIMIT_WORD
+cdef int restored_limit_word = RESTORED_LIMIT_WORD
 
 
 cdef inline int64_t keyspace_bytes(MemoryLimit limit) noexcept:
@@ -84,7 +85,8 @@ cdef inline int64_t excess(MemoryLimit limit) noexcept:
 cdef inline int64_t evictable_excess(MemoryLimit limit) noexcept:
     """Like `excess`, for the lower limit of a cache that is short of memory. It refuses nothing."""
     cdef uint64_t reduced = <uint64_t>limit.level[cache_limit_word]
-    if unlikely(reduced) and reduced < limit.maximum:
+    if unlikely(reduced):
+        reduced = min(max(reduced, <uint64_t>limit.level[restored_limit_word]), limit.maximum)
         return excess(limit) + <int64_t>(limit.maximum - reduced)
     return excess(limit)
 
@@ -213,17 +215,35 @@ cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
     offer.finish = finish(limit, keys)
 
 
+cdef void follow_cache_limit(MemoryLimit limit) noexcept:
+    """Remember the limit to restore. It falls slowly, since a block may roll back and run again."""
+    cdef uint64_t current = <uint64_t>limit.level[cache_limit_word] or limit.maximum
+    cdef uint64_t recent = min(limit.recent_cache_limit, limit.maximum)
+    if limit.transit < <int64_t>UNREPORTED_BYTES:
+        limit.recent_cache_limit = max(current, recent - recent // 50)
+
+
+cdef void restore_cache_limit(MemoryLimit limit) noexcept:
+    """Undo the router's cut: it saw a long command's memory but not its keys, and cut too deep."""
+    cdef int64_t *restored = <int64_t *>limit.level + restored_limit_word
+    atomic_store(restored, max(restored[0], <int64_t>limit.recent_cache_limit))
+    limit.recent_cache_limit = 0    # or a series of large blocks could keep undoing a real cut
+
+
 cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
     """Every write to the page costs each reader a cache miss, so small changes wait for `exact`."""
     cdef int64_t *line = page_shard(limit.page, limit.index)
     limit.uncounted = duplicate_overhead(limit)
     cdef int64_t used = max(<int64_t>counted(limit), limit.reserved)
-    cdef int64_t change = llabs(used - atomic_load(line + <int>PROCESS_LIMITED_MEMORY))
+    cdef int64_t growth = used - atomic_load(line + <int>PROCESS_LIMITED_MEMORY)
+    cdef int64_t change = llabs(growth)
     cdef uint64_t keys = 0
     cdef MemoryState state = MEMORY_FITS
     cdef bint offered = False
     cdef int64_t *published_rules = <int64_t *>&board_offer(limit.board, limit.index).rules
     cdef int64_t rules = <int64_t>RULES_STARTING if limit.is_starting else <int64_t>limit.rules
+    if unlikely(growth >= <int64_t>UNREPORTED_BYTES):
+        restore_cache_limit(limit)
     if limit.maximum and not limit.nothing and not limit.is_loading:
         keys = limit.evictor.evictable_keys()
     if keys:
@@ -248,8 +268,6 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
         atomic_store(line + <int>PROCESS_MEMORY_STATE, state)
         atomic_store(published_rules, rules)    # last, so that readers find the offer with them
         board_announce(limit.board)
-    if unlikely(limit.unpublished):
-        limit.unpublished = board_offer(limit.board, limit.index).unpublished = 0
 
 
 cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
@@ -440,18 +458,6 @@ cdef class MemoryLimit:
         if self.page is not None:
             publish_usage(self, False)
 
-    cdef void report_growth(self) noexcept:
-        """Tell the router what a block or script has added so far, or it would blame overhead.
-
-        This is not `publish`, because other shards must not evict or refuse for temporary keys.
-        """
-        if self.page is None:
-            return
-        cdef int64_t growth = <int64_t>counted(self) - atomic_load(
-            page_shard(self.page, self.index) + <int>PROCESS_LIMITED_MEMORY)
-        if unlikely(growth >= self.unpublished + <int64_t>GROWTH_STEP_BYTES):
-            self.unpublished = board_offer(self.board, self.index).unpublished = growth
-
     cdef bint make_room(self) except -1:
         """Whether a command that needs memory may run: it is within the limit, or about to be.
 
@@ -464,6 +470,8 @@ cdef class MemoryLimit:
             return not self.is_full
         if evictable_excess(self) > <int64_t>(self.maximum // SLACK):
             self.refresh()      # an older reading may count data that has changed shards twice
+            if self.level[cache_limit_word]:
+                self.publish()  # which may restore that limit
         cdef Evicted result = evict_excess(self)
         if evictable_excess(self) <= 0:
             self.unfinished = False
@@ -486,6 +494,7 @@ cdef class MemoryLimit:
         size = min(size, evictable_bytes(self) // 2, maximum // 2)
         if size == 0 or excess(self) > <int64_t>size:    # a lowered limit is reached gradually
             return
+        self.publish()          # which may restore the cache limit
         size += evictable_excess(self) - excess(self)
         self.maximum, self.budget_ns = maximum - min(size, maximum - 1), -1
         try:
@@ -529,6 +538,7 @@ cdef class MemoryLimit:
             return False
         keep_measuring(self)
         self._synchronize()
+        follow_cache_limit(self)
         cdef uint64_t evicted = self.evictor.evicted
         cdef bint is_full = self.is_full    # an EXEC that waits for the router keeps its verdict
         if may_evict:

@@ -67,6 +67,14 @@ def test_keys_that_a_long_command_has_yet_to_report_are_not_evicted(cache, free_
     assert cache.run(1, free_mb) == [keys_mb]
 
 
+def test_the_cache_shrinks_gradually_from_a_restored_limit(cache):
+    cache.keys = 50 * MB
+    assert cache.run(1, 25) == [49.5]
+    cache.board.restored_limit = 400 * MB
+    cache.limit_in_effect.update(300 * MB, 300 * MB, cache.board.restored_limit)
+    assert (cache.board.cache_limit, cache.board.restored_limit) == (297 * MB, 0)
+
+
 def test_the_last_of_the_cache_goes_before_writes_are_refused(cache):
     cache.protected = 200 * MB
     assert min(cache.run(100, 19)) == 200
