@@ -6,8 +6,8 @@
    pages are clean, which lets the kernel reclaim them at once.
 3. The AOF and snapshots come first. Spilling leaves them their space, and `Spill.is_crowded`
    tells the owner to give the files up if the disk fills all the same.
-4. A directory in memory, such as a tmpfs, is never used, and nor is any under
-   `memory-protection no`.
+4. A directory in memory, such as a tmpfs, is never used. Under `memory-protection no`, a server
+   without persistence uses none at all.
 """
 
 from __future__ import annotations
