@@ -271,18 +271,47 @@ def test_a_reduced_cache_limit_evicts_but_leaves_the_room_of_maxmemory(monkeypat
         assert all(limit.can_fit(8 * MIB) for limit in shards.limits)
 
 
+def cache_of_20_mb(monkeypatch, limit_mb):
+    shards = Shards(2, b"volatile-lru", 64 * MIB)
+    while shards.used() < 20 * MIB:
+        shards.write(1, b"key:%d" % shards.used(), bytes(50_000), START_MS * 2)
+    monkeypatch.setattr(PRESSURE, "cache_limit", limit_mb * MIB)
+    shards.settle()
+    monkeypatch.setattr(PRESSURE, "restored_limit", 0)
+    return shards
+
+
 @pytest.mark.parametrize(("written_mb", "kept_mb"), [(7, 20), (9, 29), (14, 30)])
 def test_a_cut_that_missed_much_growth_falls_back_to_the_limit_before(
     monkeypatch, written_mb, kept_mb
 ):
-    shards = Shards(2, b"volatile-lru", 64 * MIB)
-    while shards.used() < 20 * MIB:
-        shards.write(1, b"key:%d" % shards.used(), bytes(50_000), START_MS * 2)
-    monkeypatch.setattr(PRESSURE, "cache_limit", 30 * MIB)
-    shards.settle()
-    monkeypatch.setattr(PRESSURE, "restored_limit", 0)
+    shards = cache_of_20_mb(monkeypatch, 30)
     PRESSURE.cache_limit = shards.used() + 1
     shards.limits[0].keep()  # as between two attempts of a block
     shards.write(0, b"large", bytes(written_mb * MIB))
     shards.settle()
     assert shards.used() / MIB == pytest.approx(kept_mb, abs=0.7)
+
+
+def write_unseen(shards, key):
+    """Write 9 MB between two ticks, while the router cuts the cache to the size that it saw."""
+    PRESSURE.cache_limit, PRESSURE.restored_limit = shards.used() + 1, 0
+    shards.keyspaces[0].set_string(0, key, bytes(9 * MIB), -1)
+    shards.limits[0].publish()
+
+
+def test_each_of_several_large_writes_undoes_its_cut(monkeypatch):
+    shards = cache_of_20_mb(monkeypatch, 60)
+    for key in b"a", b"b", b"c":
+        write_unseen(shards, key)
+    shards.settle()
+    assert shards.used() / MIB == pytest.approx(47, abs=0.7)
+
+
+def test_a_series_of_large_writes_cannot_keep_undoing_a_cut(monkeypatch):
+    shards = cache_of_20_mb(monkeypatch, 60)
+    for _ in range(40):
+        shards.keyspaces[0].set_string(0, b"large", b"", -1)
+        shards.limits[0].publish()
+        write_unseen(shards, b"large")
+    assert 25 * MIB < PRESSURE.restored_limit < 30 * MIB

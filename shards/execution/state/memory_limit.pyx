@@ -33,6 +33,7 @@ cdef enum:
     ALLOWANCE_BYTES = 32 << 20  # or with what clients can write while one is descheduled
     PRECISION = 2048            # the published usages add up to within maximum / PRECISION
     UNREPORTED_BYTES = 8 << 20  # a cut of the cache that missed this much growth is undone
+    DECAY = 50                  # the limit to restore loses 1 / DECAY at each tick and each use
     KEYS_PER_CHECK = 16         # evicted between two checks of the clock and the other shards
     WALKED_KEYS_PER_MS = 40     # keys with a TTL that the timer measures: about 0.3 % of a CPU
     WALKED_KEYS_MAX = 4096      # at once
@@ -220,14 +221,15 @@ cdef void follow_cache_limit(MemoryLimit limit) noexcept:
     cdef uint64_t current = <uint64_t>limit.level[cache_limit_word] or limit.maximum
     cdef uint64_t recent = min(limit.recent_cache_limit, limit.maximum)
     if limit.transit < <int64_t>UNREPORTED_BYTES:
-        limit.recent_cache_limit = max(current, recent - recent // 50)
+        limit.recent_cache_limit = max(current, recent - recent // DECAY)
 
 
 cdef void restore_cache_limit(MemoryLimit limit) noexcept:
     """Undo the router's cut: it saw a long command's memory but not its keys, and cut too deep."""
     cdef int64_t *restored = <int64_t *>limit.level + restored_limit_word
     atomic_store(restored, max(restored[0], <int64_t>limit.recent_cache_limit))
-    limit.recent_cache_limit = 0    # or a series of large blocks could keep undoing a real cut
+    # A series of large blocks must not keep undoing a real cut.
+    limit.recent_cache_limit -= limit.recent_cache_limit // DECAY
 
 
 cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
