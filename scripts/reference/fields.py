@@ -25,6 +25,7 @@ ALWAYS = {
             "Why it does: `maxmemory` is above the advice, `overhead` such as fragmentation, or "
             "`snapshots`, `scripts`, `index_builds` or `slot_moves`. Otherwise empty."
         ),
+        "maxmemory_capacity": "The estimated size from which the cache would have to run smaller.",
         "mem_free": "How much more the server can use, in its container or machine.",
         "mem_pressure_level": "The [step](memory.md#when-memory-runs-out) in force: 0 to 4.",
         "mem_pressure": "Its name: `ample`, `give_back`, `hold_back`, `refuse` or `drop`.",

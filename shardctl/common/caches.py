@@ -1,4 +1,4 @@
-"""Reads what INFO memory says about `cache-databases`. Redis and older servers have none."""
+"""Reads what INFO memory says about a cache. Redis and older servers lack these fields."""
 
 from __future__ import annotations
 
@@ -12,3 +12,8 @@ def cache_databases(info: Mapping[str, str]) -> list[int]:
 def cache_bytes(info: Mapping[str, str]) -> int:
     """Return the memory that the server's operator has declared free to evict."""
     return int(info["mem_cached"]) if cache_databases(info) else 0
+
+
+def capacity_bytes(info: Mapping[str, str]) -> int:
+    """Return the size above which the server would evict: `maxmemory`, unless that does not fit."""
+    return int(info.get("maxmemory_capacity") or info["maxmemory"])

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from protocol.introspection.unsupported import data_type
+from shardctl.common.caches import capacity_bytes
 from shardctl.common.render import human, number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
@@ -303,7 +304,7 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
             "An earlier migration has reached its cutover, so clients may be using it. " * is_live
             + "Use --force to replace it.",
         )
-    settings = target.settings("databases", "maxmemory", "save", "appendonly")
+    settings = target.settings("databases", "save", "appendonly")
     last = max((database for source in sources for database in source.key_counts()), default=0)
     if last >= int(settings["databases"]):
         yield wrong(
@@ -311,7 +312,8 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
             f"Restart the target with --databases {last + 1}.",
         )
     used = sum(int(source.optional_info("memory").get("used_memory", 0)) for source in sources)
-    limit = int(settings["maxmemory"]) or int(target.info("memory")["total_system_memory"])
+    memory = target.info("memory")
+    limit = capacity_bytes(memory) or int(memory["total_system_memory"])
     if used > limit:
         yield risk(
             f"The source uses {human(used)}, but the target is limited to {human(limit)}.",

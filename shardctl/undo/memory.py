@@ -15,7 +15,7 @@ import click
 
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of
-from shardctl.common.caches import cache_bytes, cache_databases
+from shardctl.common.caches import cache_bytes, cache_databases, capacity_bytes
 from shardctl.common.client import Client
 from shardctl.common.escaping import printable
 from shardctl.common.status import parse_info
@@ -53,9 +53,12 @@ def read_room(client: Client) -> Room:
     used, evicted = used - cache_bytes(info), 0 if cache_databases(info) else evicted
     machine = int(info.get("total_system_memory", 0)) or 1 << 62
     room = Room(max(machine - used, 0), "the machine's memory", evicted)
-    if limit := int(info["maxmemory"]):
+    if maximum := int(info["maxmemory"]):
+        evicts = int(info.get("mem_cached", 0)) or "allkeys" in info.get("eviction_policy", "")
+        limit = capacity_bytes(info) if evicts and not cache_databases(info) else maximum
         free = limit - used + int(info["mem_not_counted_for_evict"])
-        room = min(room, Room(max(free, 0), "maxmemory", evicted))
+        name = "maxmemory" if limit == maximum else "the memory limit"
+        room = min(room, Room(max(free, 0), name, evicted))
     return room
 
 

@@ -146,6 +146,15 @@ def test_a_target_that_cannot_save_is_not_done(source):
             assert run(source, "SET a 2") == b"OK"
 
 
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize(("keys", "fits"), [(1000, True), (1900, False)])
+def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, fits):
+    limits = "--memory-limit", "256mb", "--maxmemory", "200mb", "--maxmemory-policy", "allkeys-lru"
+    run(source, f"DEBUG POPULATE {keys} key 100000")
+    with running(*limits, shards=1) as target:
+        assert ("but the target is limited to" not in migrate(source, target, "--check")) == fits
+
+
 def test_a_target_that_would_evict_is_not_promoted(source, target):
     run(source, "DEBUG POPULATE 100 key 50000")
     limit(target, 1 << 20)

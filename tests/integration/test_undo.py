@@ -957,3 +957,20 @@ def test_a_cache_that_does_not_fit_keeps_no_job_from_coming_back(
         assert len(scene.client.keys("job:*")) == len(jobs)
         assert 100 < restored < len(pages)
         assert f"Left out {len(pages) - restored} evictable keys" in text
+
+
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize(("lost", "fits"), [(300, True), (800, False)])
+def test_a_cache_that_is_larger_than_its_container_loses_no_live_key(
+    own_server, tmp_path, lost, fits
+):
+    extra = "--memory-limit", "256mb", "--maxmemory", "200mb", "--maxmemory-policy", "allkeys-lru"
+    scene = Scene(own_server(shards=1, workers=1, extra=extra).port, tmp_path)
+    with scene.client:
+        scene.flush_after("; ".join(f"SETRANGE lost:{n} 100000 x" for n in range(lost)))
+        scene.send("; ".join(f"SETRANGE live:{n} 100000 x" for n in range(950)))
+        text = scene.undo(code=int(not fits))
+        assert fits or "but the memory limit leaves" in text
+        assert scene.databases() == {"db0": 950 + lost * fits}
+        scene.client.config_set("maxmemory-policy", "noeviction")
+        assert scene.client.info("memory")["maxmemory_capacity"] == 200 << 20

@@ -36,6 +36,10 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
     backlog, of_replicas = figures.replication.buffer_bytes(config["repl-backlog-size"])
     pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")
     maximum = config["maxmemory"]
+    cached = total(figures.shards, "cached_bytes")
+    protected = max(used - total(figures.shards, "uncounted_bytes") - cached, 0)
+    policy = eviction_policy(config.values)
+    capacity = stats.cache_limit.capacity(cached + protected, cached)
     usage = usage_fields(used, peak, overhead, startup)
     return [
         *usage[:2],
@@ -74,12 +78,13 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("mem_transit_budget", transit_budget(config.values)),
         ("mem_pubsub", pubsub),
         ("maxmemory_auto", int(is_automatic(config))),
-        ("eviction_policy", eviction_policy(config.values)),
+        ("eviction_policy", policy),
         ("cache_databases", " ".join(map(str, cache_databases(config.values)))),
-        ("mem_cached", cached := total(figures.shards, "cached_bytes")),
-        ("mem_protected", max(used - total(figures.shards, "uncounted_bytes") - cached, 0)),
+        ("mem_cached", cached),
+        ("mem_protected", protected),
         ("maxmemory_effective", min(stats.cache_limit.size or maximum, maximum)),
         ("maxmemory_reduced_for", stats.cache_limit.cause),
+        ("maxmemory_capacity", maximum if policy == "noeviction" else capacity),
         *pressure(),
     ]
 

@@ -53,6 +53,24 @@ class CacheLimit:
         config = self._config
         return advised_maxmemory(PRESSURE.limit_bytes, config["io-workers"], config["shards"])
 
+    @property
+    def _least_room(self) -> int:
+        """What the keys may always take: the advice, or what fits beside the processes."""
+        processes = process_bytes(self._config["io-workers"] + self._config["shards"])
+        fitting = PRESSURE.limit_bytes - PRESSURE.threshold(Level.GIVE_BACK) - processes
+        return max(fitting, self._advice)
+
+    def capacity(self, keys: int, cached: int) -> int:
+        """Estimate how much of maxmemory the keys can take before the cache would shrink."""
+        maximum, protected = self._config["maxmemory"], keys - cached
+        if not PRESSURE.is_enforced or maximum <= protected:
+            return maximum
+        # The size that equals its own target in `next_limit`, if growth takes new pages.
+        span = min(maximum, PRESSURE.limit_bytes) - protected
+        band = BAND_UNITS * PRESSURE.unit_bytes
+        size = protected + span * (cached + PRESSURE.spare_bytes) // max(span + band, 1)
+        return min(max(size, self._least_room), maximum)
+
     def update(self, keys: int, cached: int, restored: int = 0) -> None:
         """Take one step, given the bytes of all keys and of the evictable ones.
 
@@ -71,9 +89,7 @@ class CacheLimit:
                 size = max(size, before)  # it is behind, and would queue the evicted keys too
             # A fast writer could otherwise use up all the room before the next step. But `keys`
             # lags while a long command writes, so always allow what fits beside the processes.
-            processes = process_bytes(config["io-workers"] + config["shards"])
-            fitting = PRESSURE.limit_bytes - PRESSURE.threshold(Level.GIVE_BACK) - processes
-            ceiling = max(keys + max(spare, unit), fitting, self._advice)
+            ceiling = max(keys + max(spare, unit), self._least_room)
             PRESSURE.cache_limit = min(size, ceiling) if min(size, ceiling) < maximum else 0
         else:
             PRESSURE.cache_limit = 0

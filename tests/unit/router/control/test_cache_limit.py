@@ -204,3 +204,19 @@ def test_a_new_process_waits_longer_if_pages_are_returning(
     began = cache.now_ms
     monkeypatch.setattr(cache_limit.asyncio, "sleep", tick)
     assert asyncio.run(start()) - began == waited_ms
+
+
+@pytest.mark.parametrize("protected_mb", [0, 100])
+@pytest.mark.parametrize("overhead_mb", [10, 65, 90])
+def test_the_capacity_foretells_where_the_cache_settles(cache, overhead_mb, protected_mb):
+    cache.keys, cache.protected = 150 * MB, protected_mb * MB
+    cache.cached = cache.keys - cache.protected
+    cache.leave(500 - overhead_mb - 150)
+    capacity = cache.limit_in_effect.capacity(cache.keys, cache.cached)
+    assert cache.run(200, overhead_mb=overhead_mb)[-1] == pytest.approx(capacity / MB, abs=0.1)
+
+
+def test_gaps_do_not_take_the_capacity_below_the_advice(cache):
+    cache.config["maxmemory"], cache.keys, cache.cached = 270 * MB, 50 * MB, 50 * MB
+    cache.leave(90)
+    assert cache.limit_in_effect.capacity(cache.keys, cache.cached) == 270 * MB
