@@ -62,7 +62,8 @@ class CacheLimit:
 
     def capacity(self, keys: int, cached: int) -> int:
         """Estimate how much of maxmemory the keys can take before the cache would shrink."""
-        maximum, protected = self._config["maxmemory"], keys - cached
+        maximum: int = self._config["maxmemory"]
+        protected = keys - cached
         if not PRESSURE.is_enforced or maximum <= protected:
             return maximum
         # The size that equals its own target in `next_limit`, if growth takes new pages.
