@@ -8,7 +8,6 @@ import pytest
 
 from tests.integration.test_client_memory import (
     CLUSTER,
-    LIMITED,
     MIB,
     NOISE,
     OK,
@@ -24,16 +23,23 @@ from tests.support.resp_client import bulk, encode
 
 pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
 AMPLE = "--maxmemory-clients", "8mb"
+STEP_ONE_BYTES = 60 * MIB  # of free memory, under any small limit
+UNBUDGETED_BYTES = (16 + 64) << 10  # what any socket accepts, with the rest of its last segment
 
 
-def test_stalled_subscribers_leave_little_in_the_kernel(own_server: Start) -> None:
-    server, message = own_server(shards=1, workers=1, extra=LIMITED), NOISE[:50_000]
+@pytest.mark.parametrize("limit", [150 * MIB, 180 * MIB], ids=["150mb", "180mb"])
+def test_stalled_subscribers_leave_little_in_the_kernel(own_server: Start, limit: int) -> None:
+    server = own_server(shards=1, workers=1, extra=("--memory-limit", str(limit)))
+    message = NOISE[:50_000]
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(subscribe(server)) for _ in range(200)]
-        for _ in range(40):
+        budget = (limit - STEP_ONE_BYTES - charged_bytes(server.pid)) // 2
+        peak = 0
+        for _ in range(40):  # 400 MB in all
             call(server, "PUBLISH", "c", message)
+            peak = max(peak, unsent_bytes(server))
         until(lambda: int(info(server, "memory")["mem_held_clients"]) > unsent_bytes(server) > MIB)
-        assert unsent_bytes(server) < 30 * MIB  # of 400 MB
+        assert max(peak, unsent_bytes(server)) < budget + len(clients) * UNBUDGETED_BYTES
         assert clients[0].read_replies(40) == [encode("message", "c", message)] * 40
 
 
