@@ -207,7 +207,7 @@ class Cron:
         if limit.maximum:
             pace.run(step)
         else:
-            limit.publish()
+            limit.keep()  # it only measures and publishes
         self.census.publish()
         self.executor.serve_waiters()  # send eviction notifications without waiting for a command
         # A lock on the whole shard blocks eviction, so retrying at once would spin.

@@ -233,3 +233,12 @@ def test_a_migration_does_not_finish_into_a_cache_that_would_evict_its_keys(own_
     assert done.returncode == 1
     assert "exceeds the target's maxmemory" in done.stdout + done.stderr
     assert "cache-databases is '' on the source" in done.stdout + done.stderr
+
+
+def test_a_replica_knows_how_much_its_promotion_could_evict(own_server):
+    extra = "--maxmemory", "100mb", "--maxmemory-policy", "volatile-lru"
+    primary = own_server(shards=1, workers=1, extra=("--repl-diskless-sync-delay", "0"))
+    replica = own_server(shards=2, workers=1, extra=extra)
+    assert write(primary, 0, "order", 4000) == write(primary, 0, "page", 500, "EX", 9000) == {OK}
+    follow(replica, primary)
+    until(lambda: memory(replica, "mem_cached") == pytest.approx(500 * len(VALUE), rel=0.1), 10)

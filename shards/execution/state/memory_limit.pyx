@@ -535,10 +535,11 @@ cdef class MemoryLimit:
 
     def keep(self, bint may_evict=True):
         """Evict what is above the limit, outside of commands; whether there is more to do."""
+        if not self.is_replaying:
+            keep_measuring(self)    # on a replica too, whose promotion can shrink the cache
         if self.maximum == 0 or self.is_replaying:
             self.publish()      # a limit that is set later must not meet stale stats
             return False
-        keep_measuring(self)
         self._synchronize()
         follow_cache_limit(self)
         cdef uint64_t evicted = self.evictor.evicted
