@@ -196,7 +196,7 @@ class Pressure:
 
     def threshold(self, level: int) -> int:
         """Return the free memory below which `level` begins."""
-        return int(THRESHOLDS[level - 1] * self.unit_bytes)
+        return threshold(level, self.unit_bytes)
 
     def room_until(self, level: Level) -> int:
         """Return how many more bytes can be used before `level` begins. Negative beyond that."""
@@ -367,10 +367,15 @@ def _offset(process: int, holder: Holder) -> int:
     return (process * len(Holder) + holder) * _REPORT_FIELDS
 
 
+def threshold(level: int, unit: int) -> int:
+    """Return the free memory below which `level` begins, given the size of a unit."""
+    return int(THRESHOLDS[level - 1] * unit)
+
+
 def _level_of(free: int, unit: int, current: int) -> int:
     return sum(
-        free < (threshold + HYSTERESIS * (level <= current)) * unit
-        for level, threshold in enumerate(THRESHOLDS, 1)
+        free < (units + HYSTERESIS * (level <= current)) * unit
+        for level, units in enumerate(THRESHOLDS, 1)
     )
 
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncIterator
 from typing import Final
 
-from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder, Level
+from actors.ipc.pressure import CACHE_UNIT_BYTES_MIN, PRESSURE, STEP_BYTES, Holder, Level, threshold
 from actors.system.footprint import advised_maxmemory, process_bytes
 from protocol.settings.eviction import CACHE_CAUSES
 from router.config import Config
@@ -54,10 +54,15 @@ class CacheLimit:
         return advised_maxmemory(PRESSURE.limit_bytes, config["io-workers"], config["shards"])
 
     @property
-    def _least_room(self) -> int:
+    def _bands(self) -> tuple[tuple[int, int], ...]:
+        """Each size that the cache may keep, and the units of room that all of it needs."""
+        maximum = min(self._config["maxmemory"], PRESSURE.limit_bytes)
+        return (maximum, BAND_UNITS), (min(maximum, self._advice), ADVISED_BAND_UNITS)
+
+    def _least_room(self, unit: int) -> int:
         """What the keys may always take: the advice, or what fits beside the processes."""
         processes = process_bytes(self._config["io-workers"] + self._config["shards"])
-        fitting = PRESSURE.limit_bytes - PRESSURE.threshold(Level.GIVE_BACK) - processes
+        fitting = PRESSURE.limit_bytes - threshold(Level.GIVE_BACK, unit) - processes
         return max(fitting, self._advice)
 
     def capacity(self, keys: int, cached: int) -> int:
@@ -66,11 +71,17 @@ class CacheLimit:
         protected = keys - cached
         if not PRESSURE.is_enforced or maximum <= protected:
             return maximum
+        # An empty server or a replica does not have a cache's larger unit yet.
+        unit = max(PRESSURE.unit_bytes, CACHE_UNIT_BYTES_MIN)
+        spare = PRESSURE.spare_bytes - threshold(Level.REFUSE, unit - PRESSURE.unit_bytes)
         # The size that equals its own target in `next_limit`, if growth takes new pages.
-        span = min(maximum, PRESSURE.limit_bytes) - protected
-        band = BAND_UNITS * PRESSURE.unit_bytes
-        size = protected + span * (cached + PRESSURE.spare_bytes) // max(span + band, 1)
-        return min(max(size, self._least_room), maximum)
+        spans = ((max(most - protected, 0), units * unit) for most, units in self._bands)
+        size = protected + max(
+            min(span * (cached + spare) // (span + band), span) for span, band in spans
+        )
+        if size >= keys:  # growth can fill the gaps first, but they do not help a shrinking cache
+            size = max(size, self._least_room(unit))
+        return min(max(size, protected), maximum)
 
     def update(self, keys: int, cached: int, restored: int = 0) -> None:
         """Take one step, given the bytes of all keys and of the evictable ones.
@@ -81,16 +92,15 @@ class CacheLimit:
         size = maximum = min(config["maxmemory"], PRESSURE.limit_bytes)
         if cached and PRESSURE.is_enforced and not config["replicaof"]:
             spare, before = PRESSURE.spare_bytes, min(max(self.size or maximum, restored), maximum)
-            bands = (maximum, BAND_UNITS), (min(maximum, self._advice), ADVISED_BAND_UNITS)
             size = max(
                 next_limit(min(before, most), most, keys, keys - cached, spare, unit, units * unit)
-                for most, units in bands
+                for most, units in self._bands
             )
             if PRESSURE.held_bytes(Holder.SNAPSHOTS) >= STEP_BYTES // 2:
                 size = max(size, before)  # it is behind, and would queue the evicted keys too
             # A fast writer could otherwise use up all the room before the next step. But `keys`
             # lags while a long command writes, so always allow what fits beside the processes.
-            ceiling = max(keys + max(spare, unit), self._least_room)
+            ceiling = max(keys + max(spare, unit), self._least_room(unit))
             PRESSURE.cache_limit = min(size, ceiling) if min(size, ceiling) < maximum else 0
         else:
             PRESSURE.cache_limit = 0

@@ -220,3 +220,12 @@ def test_gaps_do_not_take_the_capacity_below_the_advice(cache):
     cache.config["maxmemory"], cache.keys, cache.cached = 270 * MB, 50 * MB, 50 * MB
     cache.leave(90)
     assert cache.limit_in_effect.capacity(cache.keys, cache.cached) == 270 * MB
+
+
+@pytest.mark.parametrize("overhead_mb", [200, 225, 240, 250])
+def test_the_capacity_is_below_the_keys_only_if_they_would_shrink(cache, overhead_mb):
+    cache.keys = cache.cached = 220 * MB
+    cache.leave(500 - overhead_mb - 220)
+    capacity = cache.limit_in_effect.capacity(cache.keys, cache.cached)
+    settled = cache.run(200, overhead_mb=overhead_mb)[-1]
+    assert (capacity < 220 * MB) == (settled < 220) == (overhead_mb > 225)
