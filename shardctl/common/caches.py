@@ -17,3 +17,8 @@ def cache_bytes(info: Mapping[str, str]) -> int:
 def capacity_bytes(info: Mapping[str, str]) -> int:
     """Return the size above which the server would evict: `maxmemory`, unless that does not fit."""
     return int(info.get("maxmemory_capacity") or info["maxmemory"])
+
+
+def is_container_smaller(info: Mapping[str, str]) -> bool:
+    """Return whether the server's memory limit would make it evict before `maxmemory` does."""
+    return capacity_bytes(info) < int(info["maxmemory"])

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from shardctl.common.caches import is_container_smaller
 from shardctl.migrate.servers import Server
 
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -129,8 +130,18 @@ def free_bytes(memory: Mapping[str, str]) -> int | None:
     The result may be negative. It is None if there is no limit.
     """
     limit = int(memory.get("maxmemory", 0))
-    used = int(memory.get("used_memory", 0)) - int(memory.get("mem_not_counted_for_evict", 0))
-    return limit - used if limit else None
+    return limit - counted_bytes(memory) if limit else None
+
+
+def counted_bytes(memory: Mapping[str, str]) -> int:
+    return int(memory.get("used_memory", 0)) - int(memory.get("mem_not_counted_for_evict", 0))
+
+
+def more_memory(memory: Mapping[str, str]) -> str:
+    """Return what to do about a server that evicts, given the fields of INFO memory."""
+    if is_container_smaller(memory):
+        return "Give it more memory: its maxmemory is already more than its memory limit allows."
+    return "Raise its maxmemory."
 
 
 def evictions(servers: Sequence[Server]) -> int:

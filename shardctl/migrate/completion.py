@@ -6,13 +6,14 @@ import re
 import time
 from typing import Any, Final
 
+from shardctl.common.caches import capacity_bytes, is_container_smaller
 from shardctl.common.client import ServerError
 from shardctl.common.render import human
 from shardctl.common.saving import save_snapshot
 from shardctl.common.status import parse_fields
 from shardctl.migrate import group
 from shardctl.migrate.aliases import copy_aliases
-from shardctl.migrate.budget import evictions, free_bytes
+from shardctl.migrate.budget import counted_bytes, evictions, free_bytes, more_memory
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import stay_primary
 from shardctl.migrate.search import SearchOptions, recreate_indexes
@@ -20,6 +21,10 @@ from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
 
 SHARD: Final = re.compile(r"shard\d+")
+PROMOTION_BYTES: Final = 8 << 20
+"""Room for the promotion and the save, since a failure after them leaves no writable source."""
+SETTLE_SECONDS: Final = 25.0
+"""How long to wait for that room. A server keeps a sync's buffers for about ten seconds."""
 
 
 class Completion:
@@ -37,7 +42,7 @@ class Completion:
         self._has_sentinels = group.has_sentinels(target)
 
     def require_ready(self) -> None:
-        """Raise MigrationError if the target exceeds maxmemory or cannot persist its data.
+        """Raise MigrationError if the target lacks memory or cannot persist its data.
 
         Call this before the cutover, while the source still accepts writes.
         """
@@ -46,6 +51,11 @@ class Completion:
             time.sleep(POLL_SECONDS)
         if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
             self._save()
+        deadline = time.monotonic() + SETTLE_SECONDS
+        while shortage := self._shortage(PROMOTION_BYTES):
+            if time.monotonic() > deadline:
+                raise MigrationError(shortage)
+            time.sleep(POLL_SECONDS)
 
     def require_memory(self) -> None:
         free = free_bytes(self._target.info("memory"))
@@ -54,6 +64,15 @@ class Completion:
                 f"The data exceeds the target's maxmemory by {human(-free)}, so it would evict "
                 "keys or reject writes. Raise the limit, and do not use --copy-config."
             )
+
+    def _shortage(self, reserved: int = 0) -> str:
+        """Return why the target would shrink its cache, or "". It does that only as a primary."""
+        memory = self._target.info("memory")
+        used, capacity = counted_bytes(memory), max(capacity_bytes(memory) - reserved, 0)
+        if used <= capacity or not is_container_smaller(memory) or not int(memory["mem_cached"]):
+            return ""
+        sizes = f"The data takes {human(used)}, and the target may evict above {human(capacity)}."
+        return f"{sizes} {more_memory(memory)}"
 
     def finish(self, source: Server, search: SearchOptions) -> None:
         """Copy the search indexes and aliases, persist the target, and check that it lost no keys.
@@ -68,7 +87,10 @@ class Completion:
         finally:
             self._persist()
         if evictions([self._target]) != self._evictions:
-            raise MigrationError("The target has evicted keys. Raise its maxmemory.")
+            advice = more_memory(self._target.info("memory"))
+            raise MigrationError(f"The target has evicted keys. {advice}")
+        if shortage := self._shortage():
+            raise MigrationError(shortage)
         if self._has_restarted():
             raise MigrationError("A shard of the target has restarted, and may have lost keys.")
         if self._has_sentinels:

@@ -19,7 +19,7 @@ from shardctl.common.key_slots import key_slot
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.common.status import parse_fields, parse_keyspace
-from shardctl.migrate.budget import evictions
+from shardctl.migrate.budget import evictions, more_memory
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.copy import Copier
 from shardctl.migrate.functions import libraries, replacing_libraries
@@ -173,7 +173,8 @@ class ScanMigration:
             if any(source.info().get("role") != "master" for source in sources):
                 raise MigrationError(f"The source is no longer a primary. {RESUME}")
             if evictions([target]) != evicted:
-                raise MigrationError(f"The target evicts keys. Raise its maxmemory. {RESUME}")
+                advice = more_memory(target.info("memory"))
+                raise MigrationError(f"The target evicts keys. {advice} {RESUME}")
             clean_passes = 0 if repaired else clean_passes + 1
             # Without write counters, require two passes in a row that repair nothing.
             if before == [_write_counters(one) for one in sources] and (

@@ -32,6 +32,8 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 MODES = ["--mode=replica", "--mode=scan"]
 RELAY = "--relay-host=127.0.0.1"
 SCAN = ("--mode=scan", "--yes")
+SMALL = ("--memory-limit", "256mb")
+OVERSIZED = ("--maxmemory", "200mb", "--maxmemory-policy", "allkeys-lru")
 
 
 @pytest.fixture
@@ -149,10 +151,43 @@ def test_a_target_that_cannot_save_is_not_done(source):
 @pytest.mark.fresh_interpreter
 @pytest.mark.parametrize(("keys", "fits"), [(1000, True), (1900, False)])
 def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, fits):
-    limits = "--memory-limit", "256mb", "--maxmemory", "200mb", "--maxmemory-policy", "allkeys-lru"
     run(source, f"DEBUG POPULATE {keys} key 100000")
-    with running(*limits, shards=1) as target:
+    with running(*SMALL, *OVERSIZED, shards=1) as target:
         assert ("but the target is limited to" not in migrate(source, target, "--check")) == fits
+
+
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize(
+    ("keys", "expiring", "fits"), [(900, 900, True), (1400, 1400, False), (1100, 70, True)]
+)
+def test_a_cache_is_promoted_only_if_it_keeps_its_keys(source, monkeypatch, keys, expiring, fits):
+    if not fits:
+        monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
+    run(source, f"DEBUG POPULATE {keys} key 100000")
+    with source.client() as client:
+        client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(expiring))
+    run(source, "CONFIG SET maxmemory 200mb maxmemory-policy volatile-lru")
+    with running(*SMALL, shards=1) as target:
+        output = migrate(source, target, "--yes", "--copy-config", code=int(not fits))
+        assert run(target, "DBSIZE") == b"%d" % (keys + 3)
+        if not fits:
+            assert "Give it more memory" in output
+            assert run(source, "SET a 2") == b"OK"
+            run(target, "CONFIG SET memory-limit 400mb")
+            assert "Done." in migrate(source, target, "--yes")
+
+
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize("mode", MODES)
+def test_a_cache_that_shrinks_at_the_end_is_not_done(source, monkeypatch, mode):
+    run(source, "DEBUG POPULATE 900 key 100000")
+    with running(*SMALL, *OVERSIZED, "--save", "", shards=1) as target:
+
+        def lower_the_limit(*_):
+            run(target, "CONFIG SET memory-limit 175mb")
+
+        monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_the_limit)
+        assert "Give it more memory" in migrate(source, target, mode, "--yes", code=1)
 
 
 def test_a_target_that_would_evict_is_not_promoted(source, target):
