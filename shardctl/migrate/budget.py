@@ -138,10 +138,12 @@ def counted_bytes(memory: Mapping[str, str]) -> int:
 
 
 def more_memory(memory: Mapping[str, str]) -> str:
-    """Return what to do about a server that evicts, given the fields of INFO memory."""
+    """Return what to do about a target that lacks memory, given the fields of INFO memory."""
     if is_container_smaller(memory):
-        return "Give it more memory: its maxmemory is already more than its memory limit allows."
-    return "Raise its maxmemory."
+        return "Give the target more memory: its maxmemory is already more than its limit allows."
+    if int(memory["maxmemory"]):
+        return "Raise the target's maxmemory."
+    return "Give the target more memory."
 
 
 def evictions(servers: Sequence[Server]) -> int:

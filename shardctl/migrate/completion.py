@@ -16,7 +16,7 @@ from shardctl.migrate.aliases import copy_aliases
 from shardctl.migrate.budget import counted_bytes, evictions, free_bytes, more_memory
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import stay_primary
-from shardctl.migrate.search import SearchOptions, recreate_indexes
+from shardctl.migrate.search import SearchOptions, recreate_indexes, stopped_index
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
 
@@ -41,18 +41,21 @@ class Completion:
         self._history = target.replication().id
         self._has_sentinels = group.has_sentinels(target)
 
-    def require_ready(self) -> None:
+    def require_ready(self, search: SearchOptions) -> None:
         """Raise MigrationError if the target lacks memory or cannot persist its data.
 
         Call this before the cutover, while the source still accepts writes.
         """
+        if (name := stopped_index(self._target, self._report, search.skipped_indexes)) is not None:
+            advice = more_memory(self._target.info("memory"))
+            raise MigrationError(f"The search index '{name}' ran out of memory. {advice}")
         self.require_memory()
         while (info := self._await_aof())["rdb_bgsave_in_progress"] == "1":
             time.sleep(POLL_SECONDS)
         if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
             self._save()
         deadline = time.monotonic() + SETTLE_SECONDS
-        while shortage := self._shortage(PROMOTION_BYTES):
+        while shortage := self._shortage(PROMOTION_BYTES) or self._refusal():
             if time.monotonic() > deadline:
                 raise MigrationError(shortage)
             time.sleep(POLL_SECONDS)
@@ -73,6 +76,11 @@ class Completion:
             return ""
         sizes = f"The data takes {human(used)}, and the target may evict above {human(capacity)}."
         return f"{sizes} {more_memory(memory)}"
+
+    def _refusal(self) -> str:
+        if self._target.info("memory").get("mem_refusing_writes") != "1":
+            return ""
+        return "The data fills the target, so it would reject writes. Give the target more memory."
 
     def finish(self, source: Server, search: SearchOptions) -> None:
         """Copy the search indexes and aliases, persist the target, and check that it lost no keys.

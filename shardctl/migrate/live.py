@@ -152,7 +152,7 @@ class LiveMigration:
                     f"{group.CANNOT_FOLLOW} Nothing was cut over.\n{group.ALTERNATIVES}"
                 )
             try:
-                Completion(target, self.report).require_ready()
+                Completion(target, self.report).require_ready(self.search)
             except MigrationError as error:
                 raise MigrationError(f"{error}\n{STOPPED}") from None
         topology = self.topology.current()  # new replicas must be made to reject writes too

@@ -10,6 +10,7 @@ from typing import Any, Final
 from shardctl.common.client import Client
 from shardctl.common.status import parse_skipped_indexes
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
+from shardctl.migrate.budget import more_memory
 from shardctl.migrate.report import Report
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
@@ -208,12 +209,8 @@ def _await_build(name: str, source: Server, target: Server, report: Report) -> s
 
     Return an error message if the target's index lacks fields or documents, otherwise "".
     """
-    with report.progress_bar() as progress:
-        while int((ours := pairs(target.call("FT.INFO", name)))["indexing"]):
-            progress("Building search indexes", int(100 * float(ours["percent_indexed"])), 100)
-            time.sleep(POLL_SECONDS)
-    if float(ours.get("percent_indexed", 1)) < 1:
-        return "its build ran out of memory. Raise the target's maxmemory."
+    if _is_stopped(ours := _final_info(name, target, report)):
+        return f"its build ran out of memory. {more_memory(target.info('memory'))}"
     theirs = pairs(source.call("FT.INFO", name))
     if missing := _field_names(theirs) - _field_names(ours):
         return f"the target's index of that name lacks {', '.join(sorted(missing))}. Drop it."
@@ -221,6 +218,25 @@ def _await_build(name: str, source: Server, target: Server, report: Report) -> s
     if failures > 0 and int(ours["num_docs"]) < int(theirs.get("num_docs", 0)):
         return f"it has {ours['num_docs']} of {theirs['num_docs']} documents. See FT.INFO."
     return ""
+
+
+def stopped_index(target: Server, report: Report, skipped: frozenset[str]) -> str | None:
+    """Wait for the builds of the target's indexes, and name one that ran out of memory."""
+    names = sorted(set(target.optional("FT._LIST") or ()) - skipped)
+    return next((name for name in names if _is_stopped(_final_info(name, target, report))), None)
+
+
+def _final_info(name: str, target: Server, report: Report) -> dict[str, Any]:
+    """Return the FT.INFO of an index once its build has ended."""
+    with report.progress_bar() as progress:
+        while int((info := pairs(target.call("FT.INFO", name)))["indexing"]):
+            progress("Building search indexes", int(100 * float(info["percent_indexed"])), 100)
+            time.sleep(POLL_SECONDS)
+    return info
+
+
+def _is_stopped(info: dict[str, Any]) -> bool:
+    return float(info.get("percent_indexed", 1)) < 1
 
 
 def _field_names(info: dict[str, Any]) -> set[str]:

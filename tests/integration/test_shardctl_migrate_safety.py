@@ -171,10 +171,30 @@ def test_a_cache_is_promoted_only_if_it_keeps_its_keys(source, monkeypatch, keys
         output = migrate(source, target, "--yes", "--copy-config", code=int(not fits))
         assert run(target, "DBSIZE") == b"%d" % (keys + 3)
         if not fits:
-            assert "Give it more memory" in output
+            assert "Give the target more memory" in output
             assert run(source, "SET a 2") == b"OK"
             run(target, "CONFIG SET memory-limit 400mb")
             assert "Done." in migrate(source, target, "--yes")
+
+
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
+def test_a_target_that_would_reject_writes_is_not_promoted(source, monkeypatch, policy):
+    monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
+    run(source, "DEBUG POPULATE 1650 key 100000")
+    with running(*SMALL, "--maxmemory", "200mb", "--maxmemory-policy", policy, shards=1) as target:
+        assert "would reject writes" in migrate(source, target, "--yes", code=1)
+        assert run(source, "SET a 2") == b"OK"
+
+
+def test_a_target_whose_index_has_stopped_is_not_promoted(monkeypatch):
+    monkeypatch.setattr(migrate_search, "_is_stopped", lambda info: info["index_name"] == "large")
+    with running(shards=1) as source, running(shards=1) as target:
+        for name in "small", "large":
+            run(source, f"FT.CREATE {name} SCHEMA text TEXT")
+        assert "'large' ran out of memory" in migrate(source, target, "--yes", code=1)
+        assert run(source, "SET a 2") == b"OK"
+        assert "Done." in migrate(source, target, "--yes", "--skip-index", "large")
 
 
 @pytest.mark.fresh_interpreter
@@ -187,7 +207,7 @@ def test_a_cache_that_shrinks_at_the_end_is_not_done(source, monkeypatch, mode):
             run(target, "CONFIG SET memory-limit 175mb")
 
         monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_the_limit)
-        assert "Give it more memory" in migrate(source, target, mode, "--yes", code=1)
+        assert "Give the target more memory" in migrate(source, target, mode, "--yes", code=1)
 
 
 def test_a_target_that_would_evict_is_not_promoted(source, target):
