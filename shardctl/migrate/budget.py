@@ -24,6 +24,7 @@ UNMEASURED_ELEMENT_BYTES: Final = 1 << 10
 """Without MEMORY USAGE, a key and each of its elements count as this large, which few are."""
 COMPACT: Final = ("listpack", "listpackex", "ziplist", "intset")
 LENGTHS: Final = {"list": "LLEN", "set": "SCARD", "hash": "HLEN", "zset": "ZCARD", "stream": "XLEN"}
+MORE_MEMORY: Final = "Give the target more memory."
 
 Sizes = Mapping[str, int | None]
 """The estimated reply size for each key; None if it is unknown."""
@@ -140,10 +141,10 @@ def counted_bytes(memory: Mapping[str, str]) -> int:
 def more_memory(memory: Mapping[str, str]) -> str:
     """Return what to do about a target that lacks memory, given the fields of INFO memory."""
     if is_container_smaller(memory):
-        return "Give the target more memory: its maxmemory is already more than its limit allows."
+        return f"{MORE_MEMORY} Its maxmemory is already more than its limit allows."
     if int(memory["maxmemory"]):
-        return "Raise the target's maxmemory."
-    return "Give the target more memory."
+        return "Raise the target's maxmemory, and make sure that it has the memory for that."
+    return MORE_MEMORY
 
 
 def evictions(servers: Sequence[Server]) -> int:

@@ -13,7 +13,7 @@ from shardctl.common.saving import save_snapshot
 from shardctl.common.status import parse_fields
 from shardctl.migrate import group
 from shardctl.migrate.aliases import copy_aliases
-from shardctl.migrate.budget import counted_bytes, evictions, free_bytes, more_memory
+from shardctl.migrate.budget import MORE_MEMORY, counted_bytes, evictions, free_bytes, more_memory
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import stay_primary
 from shardctl.migrate.search import SearchOptions, recreate_indexes, stopped_index
@@ -47,8 +47,7 @@ class Completion:
         Call this before the cutover, while the source still accepts writes.
         """
         if (name := stopped_index(self._target, self._report, search.skipped_indexes)) is not None:
-            advice = more_memory(self._target.info("memory"))
-            raise MigrationError(f"The search index '{name}' ran out of memory. {advice}")
+            raise MigrationError(f"The search index '{name}' ran out of memory. {MORE_MEMORY}")
         self.require_memory()
         while (info := self._await_aof())["rdb_bgsave_in_progress"] == "1":
             time.sleep(POLL_SECONDS)
@@ -80,7 +79,7 @@ class Completion:
     def _refusal(self) -> str:
         if self._target.info("memory").get("mem_refusing_writes") != "1":
             return ""
-        return "The data fills the target, so it would reject writes. Give the target more memory."
+        return f"The data fills the target, so it would reject writes. {MORE_MEMORY}"
 
     def finish(self, source: Server, search: SearchOptions) -> None:
         """Copy the search indexes and aliases, persist the target, and check that it lost no keys.
@@ -97,7 +96,7 @@ class Completion:
         if evictions([self._target]) != self._evictions:
             advice = more_memory(self._target.info("memory"))
             raise MigrationError(f"The target has evicted keys. {advice}")
-        if shortage := self._shortage():
+        if shortage := self._shortage() or self._refusal():
             raise MigrationError(shortage)
         if self._has_restarted():
             raise MigrationError("A shard of the target has restarted, and may have lost keys.")

@@ -187,6 +187,20 @@ def test_a_target_that_would_reject_writes_is_not_promoted(source, monkeypatch, 
         assert run(source, "SET a 2") == b"OK"
 
 
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize("mode", MODES)
+def test_a_target_that_rejects_writes_at_the_end_is_not_done(source, monkeypatch, mode):
+    run(source, "DEBUG POPULATE 900 key 100000")
+    with running(*SMALL, "--save", "", shards=1) as target:
+
+        def lower_the_limit(*_):
+            run(target, "CONFIG SET memory-limit 150mb")
+            until(lambda: info(target, "memory")["mem_refusing_writes"] == "1")
+
+        monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_the_limit)
+        assert "would reject writes" in migrate(source, target, mode, "--yes", code=1)
+
+
 def test_a_target_whose_index_has_stopped_is_not_promoted(monkeypatch):
     monkeypatch.setattr(migrate_search, "_is_stopped", lambda info: info["index_name"] == "large")
     with running(shards=1) as source, running(shards=1) as target:
