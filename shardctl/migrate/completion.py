@@ -77,9 +77,12 @@ class Completion:
         return f"{sizes} {more_memory(memory)}"
 
     def _refusal(self) -> str:
-        if self._target.info("memory").get("mem_refusing_writes") != "1":
-            return ""
-        return f"The data fills the target, so it would reject writes. {MORE_MEMORY}"
+        memory = self._target.info("memory")
+        if memory.get("mem_refusing_writes") == "1":  # a promotion can free a few megabytes
+            return f"The data fills the target, so it may reject writes. {MORE_MEMORY}"
+        if memory.get("mem_keys_exceed_limit") == "1":  # it has stopped enforcing that limit
+            return f"The data exceeds the target's memory-limit. {MORE_MEMORY}"
+        return ""
 
     def finish(self, source: Server, search: SearchOptions) -> None:
         """Copy the search indexes and aliases, persist the target, and check that it lost no keys.
@@ -96,6 +99,7 @@ class Completion:
         if evictions([self._target]) != self._evictions:
             advice = more_memory(self._target.info("memory"))
             raise MigrationError(f"The target has evicted keys. {advice}")
+        self.require_memory()
         if shortage := self._shortage() or self._refusal():
             raise MigrationError(shortage)
         if self._has_restarted():

@@ -183,7 +183,7 @@ def test_a_target_that_would_reject_writes_is_not_promoted(source, monkeypatch, 
     monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
     run(source, "DEBUG POPULATE 1650 key 100000")
     with running(*SMALL, "--maxmemory", "200mb", "--maxmemory-policy", policy, shards=1) as target:
-        assert "would reject writes" in migrate(source, target, "--yes", code=1)
+        assert "may reject writes" in migrate(source, target, "--yes", code=1)
         assert run(source, "SET a 2") == b"OK"
 
 
@@ -198,7 +198,28 @@ def test_a_target_that_rejects_writes_at_the_end_is_not_done(source, monkeypatch
             until(lambda: info(target, "memory")["mem_refusing_writes"] == "1")
 
         monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_the_limit)
-        assert "would reject writes" in migrate(source, target, mode, "--yes", code=1)
+        assert "may reject writes" in migrate(source, target, mode, "--yes", code=1)
+
+
+@pytest.mark.fresh_interpreter
+def test_a_target_beyond_its_memory_limit_is_not_promoted(source, monkeypatch):
+    monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
+    run(source, "DEBUG POPULATE 1400 key 200000")
+    with running(*SMALL, "--save", "", shards=1) as target:
+        assert "exceeds the target's memory-limit" in migrate(source, target, "--yes", code=1)
+        assert run(source, "SET a 2") == b"OK"
+        run(target, "CONFIG SET memory-limit 600mb")
+        assert "Done." in migrate(source, target, "--yes")
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_target_above_maxmemory_at_the_end_is_not_done(source, target, monkeypatch, mode):
+    def lower_maxmemory(*_):
+        run(target, "CONFIG SET maxmemory 10mb")
+
+    run(source, "DEBUG POPULATE 200 key 100000")
+    monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_maxmemory)
+    assert "exceeds the target's maxmemory" in migrate(source, target, mode, "--yes", code=1)
 
 
 def test_a_target_whose_index_has_stopped_is_not_promoted(monkeypatch):
