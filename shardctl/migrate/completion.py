@@ -81,7 +81,7 @@ class Completion:
         if memory.get("mem_refusing_writes") == "1":  # a promotion can free a few megabytes
             return f"The data fills the target, so it may reject writes. {MORE_MEMORY}"
         if memory.get("mem_keys_exceed_limit") == "1":  # it has stopped enforcing that limit
-            return f"The data exceeds the target's memory-limit. {MORE_MEMORY}"
+            return f"The target's data and processes exceed its memory-limit. {MORE_MEMORY}"
         return ""
 
     def finish(self, source: Server, search: SearchOptions) -> None:

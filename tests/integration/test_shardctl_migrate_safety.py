@@ -206,7 +206,7 @@ def test_a_target_beyond_its_memory_limit_is_not_promoted(source, monkeypatch):
     monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
     run(source, "DEBUG POPULATE 1400 key 200000")
     with running(*SMALL, "--save", "", shards=1) as target:
-        assert "exceeds the target's memory-limit" in migrate(source, target, "--yes", code=1)
+        assert "exceed its memory-limit" in migrate(source, target, "--yes", code=1)
         assert run(source, "SET a 2") == b"OK"
         run(target, "CONFIG SET memory-limit 600mb")
         assert "Done." in migrate(source, target, "--yes")
