@@ -74,8 +74,8 @@ def test_replicas_stop_and_resume_with_their_primary(primary, start, change):
 
     extra = *late.configuration.extra, "--replicaof", "127.0.0.1", str(primary.port)
     late.configuration = replace(late.configuration, extra=extra)
-    idle = {"aof_rewrite_in_progress": "0", "aof_rewrite_scheduled": "0"}.items()
-    until(lambda: idle <= replicas.info(late, "persistence").items())  # or SHUTDOWN is refused
+    # SHUTDOWN is refused until the first AOF after a full sync is written.
+    replicas.await_info(late, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
     replicas.restart(late)
     await_sync(primary, late)
     run(late, "CONFIG SET maxmemory 1gb replica-ignore-maxmemory no")
