@@ -114,6 +114,8 @@ def kernels() -> list[Extension]:
                 *USER_FLAGS,
                 "-DCYTHON_COMPRESS_STRINGS=0",  # or each extension compiles a decompressor
                 "-fno-strict-aliasing",
+                # A fused multiply-add rounds once, so an ARM replica would store other values.
+                "-ffp-contract=off",
                 "-Wno-unreachable-code",
                 "-Wno-misleading-indentation",  # slow, because GCC rereads the source for it
             ],
