@@ -2,13 +2,14 @@
 
 from libc.stdint cimport int64_t, uint64_t
 
+# A process that loads a value also sees everything that its writer stored before it.
 cdef extern from *:
     """
     #include <stdint.h>
     #define PAGE_ADD(p, v) __atomic_add_fetch((p), (v), __ATOMIC_SEQ_CST)
     #define PAGE_ADD_RELAXED(p, v) __atomic_add_fetch((p), (v), __ATOMIC_RELAXED)
-    #define PAGE_LOAD(p) __atomic_load_n((p), __ATOMIC_RELAXED)
-    #define PAGE_STORE(p, v) __atomic_store_n((p), (v), __ATOMIC_RELAXED)
+    #define PAGE_LOAD(p) __atomic_load_n((p), __ATOMIC_ACQUIRE)
+    #define PAGE_STORE(p, v) __atomic_store_n((p), (v), __ATOMIC_RELEASE)
     """
     int64_t atomic_add "PAGE_ADD"(int64_t *at, int64_t amount) noexcept nogil
     int64_t atomic_add_relaxed "PAGE_ADD_RELAXED"(int64_t *at, int64_t amount) noexcept nogil
