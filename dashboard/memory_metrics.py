@@ -1,4 +1,4 @@
-"""Exports memory pressure, and the cached and protected bytes, for /metrics."""
+"""Exports memory pressure, and the cached, protected and compressed bytes, for /metrics."""
 
 from __future__ import annotations
 
@@ -20,6 +20,17 @@ GAUGES: Final = (
     ("memory_keys_exceed_limit", "mem_keys_exceed_limit", "1 if memory-limit is out of reach."),
     ("memory_cached_bytes", "mem_cached", "Data in the cache databases."),
     ("memory_protected_bytes", "mem_protected", "Data outside the cache databases."),
+    ("compressed_strings", "compressed_strings", "Strings that are stored compressed."),
+    (
+        "compressed_strings_stored_bytes",
+        "compressed_strings_stored_bytes",
+        "Memory of the compressed strings' values.",
+    ),
+    (
+        "compressed_strings_plain_bytes",
+        "compressed_strings_plain_bytes",
+        "Total length of the compressed strings.",
+    ),
     ("maxmemory_auto", "maxmemory_auto", "1 if the server chooses maxmemory."),
 )
 """The name after `shardis_`, the INFO field, and the help text."""

@@ -70,6 +70,11 @@ cdef inline int64_t *database_weights(SharedPage page, int shard) noexcept:
     return build_mask(page, <int>SHARDS_MAX) + shard * (<int>WEIGHTS + 1)
 
 
+cdef inline int64_t *compression_savings(SharedPage page) noexcept:
+    """After the last shard's `database_weights`: for each shard, what compress-strings saves."""
+    return database_weights(page, <int>SHARDS_MAX)
+
+
 cdef inline int64_t *stopped_scripts(SharedPage page) noexcept:
     """Rarely written, so it shares a cache line."""
     return page_shared(page, SHARED_BUSY) + 1
@@ -83,7 +88,7 @@ cdef class SharedPage:
         self.bytes = (<size_t>SHARED_FIELDS * LINE_BYTES
                       + <size_t>(<int>WORKERS_MAX + <int>SHARDS_MAX) * PROCESS_BYTES
                       + <size_t>SHARDS_MAX * (1 + <int>BUILD_MASK_WORDS) * sizeof(int64_t)
-                      + <size_t>SHARDS_MAX * (<int>WEIGHTS + 1) * sizeof(int64_t))
+                      + <size_t>SHARDS_MAX * (<int>WEIGHTS + 2) * sizeof(int64_t))
         cdef void *base = mmap(NULL, self.bytes, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS, -1, 0)
         if base == MAP_FAILED:
@@ -201,6 +206,21 @@ cdef class SharedPage:
         cdef int at = FIELDS[field]
         return page_sum(self, <ProcessField>at)
 
+    def set_compression_saving(self, int index, int64_t saved):
+        """Publish the bytes that compressed strings save a shard. O(1)."""
+        self.line(True, index)      # checks the index
+        atomic_store(compression_savings(self) + index, saved)
+
+    def compression_saving(self, int index=-1):
+        """What the data takes beyond used_memory in a file or a copy; -1: of all shards."""
+        cdef int i
+        return sum([atomic_load(compression_savings(self) + i)
+                    for i in range(page_shards(self)) if index in (i, -1)])
+
+    def plain_bytes(self):
+        """The sum of used_memory if no string were compressed. O(processes)."""
+        return self.total("used_memory") + self.compression_saving()
+
     def set_database_sizes(self, int index, sizes):
         """Publish (database, keys, bytes) for each of a shard's databases that has keys."""
         self.line(True, index)      # checks the index
@@ -255,3 +275,4 @@ cdef class SharedPage:
         """Forget the figures of a dead shard. O(1)."""
         clear(self, self.line(True, index))
         self.set_index_builds(index, 0)
+        self.set_compression_saving(index, 0)

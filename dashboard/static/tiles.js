@@ -14,6 +14,11 @@ function dataParts(totals) {
   return `${limit}: ${bytes(totals.memory_cached)} cached, ${bytes(totals.memory_protected)} protected`;
 }
 
+function compression({ compressed_strings: strings, compressed_stored: stored, compressed_plain: plain }) {
+  if (!strings) return "";
+  return `; ${short(strings)} ${strings === 1 ? "string" : "strings"} compressed from ${bytes(plain)} to ${bytes(stored)}`;
+}
+
 /** The step of memory pressure, and every holder of a megabyte or more, largest first. */
 function pressure({ memory_pressure: step, memory_held: held }) {
   if (!step) return "not reported";
@@ -44,7 +49,7 @@ const TILES = [
   {
     title: "Data memory", series: ["memory"], format: bytes,
     value: (totals) => bytes(totals.memory),
-    more: dataParts,
+    more: (totals) => dataParts(totals) + compression(totals),
     checks: ["memory", "undersized", "evictions"],
     // Eviction keeps a full cache within a few percent of its limit.
     isHigh: (totals) => totals.memory_limit && totals.memory - totals.memory_uncounted > totals.memory_limit * 1.1,

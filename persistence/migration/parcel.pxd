@@ -22,6 +22,7 @@ cdef class Lent:
     cdef size_t piece_bytes     # about so many at a time
     cdef Buffer out             # the next piece
     cdef bytes parcel           # of what can't be written in pieces
+    cdef bytes compressed       # a copy of a compressed entry, until its `parcel` is needed
     cdef size_t sent            # of its bytes
 
     cdef void end(self) noexcept

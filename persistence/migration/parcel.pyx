@@ -4,7 +4,8 @@ Unlike DUMP's payload, which is Redis's and made anew by the limits of whoever r
 keeps all that can be seen of a key: expiry, encoding, LRU or LFU field, and the two limits that a
 quicklist was made with. It has neither version nor checksum, and nothing in it is compressed for
 the way, as it never leaves the machine: Label, then the value in RDB's format. No bytes at all
-stand for a key that does not exist.
+stand for a key that does not exist. A compressed string travels plain, and is compressed again even
+if compress-strings has been switched off since: moving keys must not multiply their memory.
 
 A large one goes in pieces, so that nobody waits for all of it: `Lent` gives them as the value is
 when it is lent (persistence/snapshot/frozen), and they are unpacked piece by piece, too. The groups
@@ -38,17 +39,17 @@ from persistence.snapshot.frozen cimport (
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport unlikely
 from shards.keyspace.entry cimport (
-    ENCODING_EMBSTR, ENCODING_INT, ENCODING_QUICKLIST, TYPE_STRING, Entry, EntryEncoding,
-    entry_blob, entry_encoding, entry_expire_ms, entry_lru, entry_pointer, entry_set_lru,
-    entry_type,
+    EMBSTR_BYTES_MAX, ENCODING_COMPRESSED, ENCODING_EMBSTR, ENCODING_INT, ENCODING_QUICKLIST,
+    TYPE_STRING, Entry, EntryEncoding, entry_blob, entry_bytes, entry_encoding, entry_expire_ms,
+    entry_is_compressed, entry_lru, entry_pointer, entry_set_lru, entry_string_length, entry_type,
 )
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.reaper cimport let_database_go
 from shards.keyspace.store cimport (
-    FORM_RAW, FORM_SHORTEST, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE,
+    FORM_PLAIN, FORM_SHORTEST, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE,
     REMOVED_EXPIRED, Database, Store, store_delete, store_find, store_is_expired, store_pool,
-    store_entry_footprint, store_prefetch_all, store_remove, store_set_blob, store_set_string,
-    store_set_usage, store_set_value,
+    store_entry_footprint, store_prefetch_all, store_remove, store_set_blob, store_set_compressed,
+    store_set_string, store_set_usage, store_set_value,
 )
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach, log_argument, log_done
 from shards.memory.allocation cimport pool_charge, pool_discharge
@@ -170,9 +171,15 @@ cdef class Lent:
     def next_piece(self):
         """Whole elements, or bytes of a string; nothing after the last ones. O(the piece)"""
         cdef bytes piece
+        if self.compressed is not None:
+            parcel_write(&self.out, <const Entry *>PyBytes_AS_STRING(self.compressed))
+            self.parcel, self.compressed = self.out.data[:self.out.used], None
+            buffer_free(&self.out)
         if self.parcel is not None:
             piece = self.parcel[self.sent : self.sent + PIECE_BYTES]
             self.sent += PIECE_BYTES
+            if self.sent >= <size_t>len(self.parcel):
+                self.parcel = b""
             return piece
         if self.out.used == 0 or not has_trailer(self.frozen.type):
             frozen_write(self.frozen, &self.out, self.piece_bytes)
@@ -207,6 +214,9 @@ def lend(ctx, bytes key not None, database=None, stream_bytes_min=None):
         sender = new_sender(entry_type(entry), entry_pointer(entry))
         if sender is not None:
             return stream(lent, sender, entry, GROWS_DOCUMENT)
+    if live and entry_is_compressed(entry) and parcel_is_large(keyspace.store, entry):
+        lent.compressed = (<const char *>entry)[:entry_bytes(entry)]
+        return lent
     if is_collection or (live and is_long(keyspace.store, entry)):
         lent.frozen = frozen_new(keyspace.store, native.database, entry, False, COMPRESS_NOT)
         # Of a collection 32 KiB: a millisecond, in which it is made elsewhere.
@@ -276,6 +286,8 @@ cdef inline bint is_long(const Store *store, const Entry *entry) noexcept nogil:
 
 
 cdef bint parcel_is_large(const Store *store, const Entry *entry) noexcept nogil:
+    if entry_is_compressed(entry):
+        return entry_string_length(entry) > store.inline_bytes_max
     if entry_type(entry) == TYPE_STRING:
         return is_long(store, entry)
     return store.types[<int>entry_type(entry)].footprint(
@@ -456,6 +468,8 @@ cdef class Parcel:
                 self.pieces.append(piece)
                 return
             memcpy(&self.label, data, sizeof(Label))
+            if self.label.encoding == ENCODING_COMPRESSED:
+                self.log = None         # APPENDs would leave it plain on a replica or a restart
             self.blob = blob_new(length, 0, False)
             pool_charge(&self.keyspace.store.kept, blob_footprint(self.blob))   # in transit
             n = reader.end - reader.p
@@ -499,6 +513,15 @@ cdef class Parcel:
             return
         assert self.filled == blob.length, "another shard sent less than it said"
         native = keyspace.key(key, ctx.database)
+        if self.label.encoding == ENCODING_COMPRESSED:
+            entry = store_set_compressed(
+                keyspace.store, &native, blob.data, blob.length, self.label.expire_ms)
+            if entry != NULL:
+                entry_set_lru(entry, self.label.lru)
+                self.blob = NULL
+                pool_discharge(&keyspace.store.kept, blob_footprint(blob))
+                blob_release(blob)
+                return
         self.blob = NULL
         pool_discharge(&keyspace.store.kept, blob_footprint(blob))
         entry_set_lru(
@@ -764,6 +787,23 @@ cdef Contents parcel_contents(const uint8_t *data, size_t n) noexcept nogil:
     return contents
 
 
+cdef Entry *put_string(Store *store, const Key *key, const char *data, size_t n,
+                       const Label *label) noexcept:
+    """Give a string the encoding that it had. A plain one may be a bitmap that is in use."""
+    cdef int form = FORM_PLAIN
+    cdef Entry *entry
+    if label.encoding == ENCODING_INT:
+        form = FORM_SHORTEST
+    elif label.encoding == ENCODING_EMBSTR and n <= EMBSTR_BYTES_MAX:
+        form = FORM_TEXT
+    elif label.encoding == ENCODING_COMPRESSED:
+        entry = store_set_compressed(store, key, data, n, label.expire_ms)
+        if entry != NULL:
+            return entry
+        form = FORM_TEXT
+    return store_set_string(store, key, data, n, label.expire_ms, form)
+
+
 cdef int parcel_put(Store *store, const Key *key, const uint8_t *data, size_t n) except -1:
     cdef Label label
     cdef ListRules rules
@@ -787,10 +827,7 @@ cdef int parcel_put(Store *store, const Key *key, const uint8_t *data, size_t n)
     if not decode_value(store, key.database, label.type, &reader, &decoded):
         raise AssertionError("another shard sent a broken value")
     if decoded.type == TYPE_STRING:
-        entry = store_set_string(
-            store, key, <const char *>decoded.text.data, decoded.text.n, label.expire_ms,
-            FORM_SHORTEST if label.encoding == ENCODING_INT
-            else FORM_TEXT if label.encoding == ENCODING_EMBSTR else FORM_RAW)
+        entry = put_string(store, key, <const char *>decoded.text.data, decoded.text.n, &label)
         decoded_free(store, key.database, &decoded)
     else:
         assert decoded.encoding == label.encoding

@@ -46,7 +46,8 @@ from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry
 from shards.keyspace.keyspace cimport Key, Keyspace, Store, store_hash, store_set_string
 from shards.keyspace.store cimport (
-    FORM_SHORTEST, LISTEN_BEFORE, store_set_blob, store_set_usage, store_set_value,
+    FORM_SHORTEST, LISTEN_BEFORE, store_compresses, store_set_blob, store_set_compressed,
+    store_set_usage, store_set_value,
 )
 from shards.memory.blob cimport Blob, blob_new, blob_release
 from shards.memory.moves cimport MOVE_BYTES_MIN, move_bytes
@@ -449,9 +450,14 @@ cdef int store_decoded(RdbLoader loader, const Key *key, Decoded *decoded, Blob 
     """Store a value and take it over. A string is in `blob`, unless that is NULL."""
     cdef Store *store = loader.keyspace.store
     cdef uint64_t before = size_of(store, key.database)
-    cdef Entry *entry
+    cdef Entry *entry = NULL
     if blob != NULL and blob.length > store.inline_bytes_max:
-        entry = store_set_blob(store, key, blob, loader.expire_ms)
+        if store_compresses(store, blob.length):
+            entry = store_set_compressed(store, key, blob.data, blob.length, loader.expire_ms)
+        if entry != NULL:
+            blob_release(blob)
+        else:
+            entry = store_set_blob(store, key, blob, loader.expire_ms)
     elif blob != NULL:
         entry = store_set_string(
             store, key, blob.data, blob.length, loader.expire_ms, FORM_SHORTEST)

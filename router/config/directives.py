@@ -143,6 +143,7 @@ OWN: Final = (
     Directive("memory-protection", Bool(), "yes"),
     Directive("maxmemory-auto", Bool(), "no"),
     Directive("cache-databases", CacheDatabases(), ""),
+    Directive("compress-strings", Bool(), "no"),
     Directive("key-group", GroupRules(), "", IMMUTABLE),
     Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),

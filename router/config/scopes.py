@@ -40,7 +40,7 @@ _SHARED: Final = """
     hash-max-listpack-entries hash-max-listpack-value list-max-listpack-size list-compress-depth
     set-max-intset-entries set-max-listpack-entries set-max-listpack-value
     zset-max-listpack-entries zset-max-listpack-value hll-sparse-max-bytes stream-node-max-bytes
-    stream-node-max-entries stream-idmp-duration stream-idmp-maxsize
+    stream-node-max-entries stream-idmp-duration stream-idmp-maxsize compress-strings
 
     slowlog-log-slower-than slowlog-max-len latency-monitor-threshold latency-tracking
     latency-tracking-info-percentiles

@@ -22,7 +22,8 @@ EXIT_NO_TRAFFIC: Final = 5
 ADDRESS_OPTIONS: Final = ("host", "port", "path", "url")
 WARNING: Final = (
     "MONITOR can halve the throughput of {target} while it runs, and sends every command to this "
-    "machine, values included. It runs for at most {seconds}, and nothing is stored."
+    "machine, values included. It runs for at most {seconds}. Then up to 1,000 random keys are "
+    "read, to see how they compress. Nothing is stored."
 )
 VERDICTS: Final = {
     "faster": "faster",
@@ -72,6 +73,7 @@ def assess(
     """Judge whether a Redis workload would run, and run faster, on shardis.
 
     Reads a FILE from "redis-cli monitor" ("-" for standard input), or samples a running server.
+    For a server, it also estimates what compress-strings would gain.
     Prints no values, and of key names only the prefixes in key groups. Exits with 1 if clients
     use unsupported commands, or options that it finds to be refused, and otherwise with 5 if there
     is no traffic to assess.
@@ -95,20 +97,27 @@ def assess(
         file = io.BytesIO(data)
     if redis_cpu is not None:
         statistics = replace(statistics, cpu_share=redis_cpu / 100)
-    capture = Capture(file)
+    capture, gain = Capture(file), statistics.compression
     try:
         found = asdict(assessment(capture, statistics, cpus))
     except NoCommands as error:
+        if gain and not as_json:  # an idle server still has values
+            _say(gain.describe(statistics.data_bytes))
+        details: dict[str, Any] = {"compression": asdict(gain)} if gain else {}
         if names := ", ".join(error.unsupported):
             reason = f"{error}\nUnsupported commands: {names}"
-            refuse(reason, as_json, unsupported_commands=error.unsupported)
-        refuse(str(error), as_json, code=EXIT_NO if capture.malformed else EXIT_NO_TRAFFIC)
+            refuse(reason, as_json, unsupported_commands=error.unsupported, **details)
+        code = EXIT_NO if capture.malformed else EXIT_NO_TRAFFIC
+        refuse(str(error), as_json, code=code, **details)
     except OSError as error:
         refuse(str(error), as_json)
     if as_json:
         print_json(found)
     else:
         _show(found)
+        if gain:
+            click.echo()
+            _say(gain.describe(statistics.data_bytes))
     click.get_current_context().exit(EXIT_NO if found["unsupported_commands"] else 0)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from shardctl.assess.compression import CompressionGain, estimate_gain
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
 from shardctl.common.status import parse_commands, parse_info, parse_keyspace
 from shardctl.migrate.search import definitions
@@ -30,6 +31,7 @@ class Statistics:
     evicts: bool = False  # it has evicted keys, by one of Redis's policies
     databases: int = 0  # that have keys
     indexes: Sequence[list[str]] = ()  # the FT.CREATE command of each search index
+    compression: CompressionGain | None = None
 
 
 class Monitor(Client):
@@ -96,4 +98,12 @@ class Monitor(Client):
 def sample_server(target: Target, seconds: float) -> tuple[Statistics, bytes]:
     with Monitor(target) as monitor:
         indexes = [command for _, command in definitions(monitor) if command]
-        return replace(monitor.statistics(), indexes=indexes), monitor.capture(seconds)
+        statistics, data = monitor.statistics(), monitor.capture(seconds)
+    gain = None
+    # This comes last, so that its reads are not taken for the workload's.
+    with (
+        contextlib.suppress(ServerError, ProtocolError, OSError),
+        Client(target, exact=True) as client,
+    ):
+        gain = estimate_gain(client)
+    return replace(statistics, indexes=indexes, compression=gain), data

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from protocol.commands import CommandTable
 from protocol.settings.key_groups import BUILT_IN, NO_GROUPS
 from router.table import full_table
+from shardctl.assess.compression import CompressionGain
 from shardctl.assess.live import Statistics
 from shardctl.assess.monitor import Capture
 from shardctl.assess.profile import Profile
@@ -39,6 +40,7 @@ class Assessment:
     key_groups: list[str]  # lines for the config file
     withheld_key_groups: int  # always 0, because no rule contains an ID; scripts may read it
     verdict: Verdict
+    compression: CompressionGain | None  # None for a capture, or if no key could be read
 
 
 def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessment:
@@ -74,6 +76,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
         [f"key-group {text}" for rule, text in lines if rule in used],
         0,
         judge(profile, sample, statistics, cpus),
+        statistics.compression,
     )
 
 

@@ -30,6 +30,8 @@ SPLIT_STREAM_BYTES: Final = 32 << 20
 
 It exceeds SPLIT_BYTES because a stream decodes quickly, and only RESTORE keeps consumer idle times.
 """
+SPLIT_STRING_BYTES: Final = 2 << 20
+"""Likewise for a string. A server can compress one of up to 1 MB, but only if it arrives whole."""
 
 
 class Values:
@@ -49,7 +51,8 @@ class Values:
         return self.keyspace.type(self.database, key) or b"none"
 
     def size(self, key: bytes) -> int:
-        return self.keyspace.memory_usage(self.database, key) or 0
+        """Return a key's memory without compression."""
+        return self.keyspace.copy_bytes(self.database, key)
 
     def deadline_ms(self, key: bytes) -> int:
         """Return a key's expiry in Unix ms, or 0 if it has none."""
@@ -101,8 +104,8 @@ class Values:
 
         A large value is written by several commands, so that no shard stalls.
         """
-        size = self.size(key)
-        if size >= SPLIT_BYTES and (size >= SPLIT_STREAM_BYTES or self.type(key) != b"stream"):
+        size, later = self.size(key), {b"stream": SPLIT_STREAM_BYTES, b"string": SPLIT_STRING_BYTES}
+        if size >= SPLIT_BYTES and size >= later.get(self.type(key), 0):
             return self.pieces(key, name)
         return iter([self.restore_command(key, name)])
 

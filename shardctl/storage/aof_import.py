@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from actors.system.container import free_memory_bytes
 from persistence.aof import manifest as manifests
 from persistence.aof.backup import BackupError, mapped
 from persistence.aof.signpost import is_signpost
@@ -40,6 +41,7 @@ from shards.process.main import SCRIPT_BYTES_MAX
 
 PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")
 HEAD_BYTES: Final = 256
+PLAIN_SHARE_MAX: Final = 1 / 4  # of the memory that is still free
 CHECKSUM_BYTES: Final = 8  # the checksum that ends an RDB preamble, which may be all zeros
 WITHOUT_REDIS: Final = ". Otherwise start a server on a copy of this AOF, and check that document"
 
@@ -94,14 +96,18 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
                 )
 
 
-def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
+def load(
+    files: list[Path], *, is_import: bool = False, compresses: bool = False
+) -> tuple[Keyspace, Context]:
     """Replay AOF files into a new keyspace, and return it with its command context.
 
     Redis and shardis interpret some JSON paths differently. With `is_import`, Redis's rules apply
     if Redis wrote the AOF's base file. Module options come from --setting, with a warning if a
-    command needs one that is missing. Raises BackupError if any command fails.
+    command needs one that is missing. Strings are compressed with `compresses`, and otherwise once
+    memory gets short. Raises BackupError if any command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
+    keyspace.set_limits({"compress-strings": compresses})
     native.register(lane)
     scripts.register(lane)
     settings = ReplaySettings()
@@ -144,6 +150,12 @@ def convert(
         Snapshot(keyspace, output.write, aux=aux, libraries=libraries_in(definitions)).step(0)
 
 
+def _compress_if_short(keyspace: Keyspace) -> None:
+    """The data of a server with compress-strings may fit into its machine only compressed."""
+    if keyspace.used_memory > free_memory_bytes() * PLAIN_SHARE_MAX:
+        keyspace.set_limits({"compress-strings": True})
+
+
 def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
     """Load an AOF's RDB preamble into `keyspace`. Return (0, [], 0) if it has none.
 
@@ -160,7 +172,7 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
         loader = RdbLoader(keyspace, data, preamble=True, relaxed=True)
         try:
             while not loader.step(STEP_US):
-                pass
+                _compress_if_short(keyspace)
             json_rules = json_rules_after(loader, keyspace, is_import=is_import)
             return loader.position, definitions_in(loader), json_rules
         finally:
@@ -181,7 +193,7 @@ def _replay(
         replay.json_rules = json_rules
         try:
             while not replay.step(STEP_US):
-                pass
+                _compress_if_short(runner.keyspace)
         finally:
             replay.close()
     # Trailing NUL bytes, as after a power failure, may cut a command short. That is not an error:

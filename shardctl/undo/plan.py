@@ -232,9 +232,10 @@ def _existing(
             if size > min(COMPARED_BYTES_MAX, SPLIT_BYTES + 4 * values.size(key)):
                 yield key, size, False
                 continue
-            if (total := total + size) > BATCH_BYTES_MAX:
+            plain = max(size, values.size(key))  # the server may have compressed it
+            if (total := total + plain) > BATCH_BYTES_MAX:
                 groups.append([])
-                total = size
+                total = plain
             groups[-1].append((key, size))
         for group in filter(None, groups):
             names = [transfer.name(key) for key, _ in group]

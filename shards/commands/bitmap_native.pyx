@@ -23,12 +23,16 @@ from shards.lane.events cimport EVENT_DEL, EVENT_NONE, EVENT_SET, EVENT_SETBIT
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_notify,
 )
+from shards.keyspace.entry cimport entry_string_length
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, TYPE_STRING, Entry, Key, entry_string, entry_type, store_clear,
     store_open_string, store_read, store_set_string, store_write,
 )
-from shards.keyspace.store cimport FORM_RAW, store_find, store_is_expired, store_set_blob
-from shards.memory.blob cimport Blob, blob_new
+from shards.keyspace.store cimport (
+    FORM_RAW, store_compresses, store_find, store_is_expired, store_read_part, store_set_blob,
+    store_set_compressed,
+)
+from shards.memory.blob cimport Blob, blob_new, blob_release
 
 cdef extern from *:
     bint add_overflows "__builtin_add_overflow"(int64_t, int64_t, int64_t *) noexcept nogil
@@ -94,7 +98,7 @@ cdef int getbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         return NATIVE_DONE
     if unlikely(entry_type(entry) != TYPE_STRING):
         return reply_wrong_type(out)
-    data = entry_string(entry, scratch, &n)
+    data = entry_string(store_read_part(shard.store, &argv.key, entry), scratch, &n)
     if <size_t>(offset >> 3) >= n:
         reply_integer(out, 0)
     else:
@@ -105,7 +109,6 @@ cdef int getbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 cdef int setbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef int64_t offset, value
     cdef Entry *entry
-    cdef char scratch[24]
     cdef char *data
     cdef size_t n = 0
     cdef int old, shift
@@ -117,7 +120,7 @@ cdef int setbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if entry != NULL:
         if unlikely(entry_type(entry) != TYPE_STRING):
             return reply_wrong_type(out)
-        entry_string(entry, scratch, &n)
+        n = entry_string_length(entry)
     data = store_open_string(
         shard.store, &argv.key, <size_t>(offset >> 3) + 1, <size_t>(offset >> 3), 1, entry != NULL)
     data += offset >> 3
@@ -186,7 +189,7 @@ cdef int bitcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         return NATIVE_DONE
     if unlikely(entry_type(entry) != TYPE_STRING):
         return reply_wrong_type(out)
-    data = entry_string(entry, scratch, &n)
+    data = entry_string(store_read_part(shard.store, &argv.key, entry), scratch, &n)
     if argv.argc == 3 or argv.argc > 5:
         return fail_syntax(out)
     if argv.argc > 3 and not (
@@ -229,7 +232,7 @@ cdef int bitpos(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             or (argv.argc > 5 and not read_unit(&argv.args[5], &unit, out))
             or (argv.argc > 4 and not read_integer(&argv.args[4], &end, out))):
         return NATIVE_DONE
-    data = entry_string(entry, scratch, &n)
+    data = entry_string(store_read_part(shard.store, &argv.key, entry), scratch, &n)
     position = -1
     if bit_range(n, unit, &start, &end):
         position = find_bit(<const uint8_t *>data, bit != 0, <uint64_t>start, <uint64_t>end)
@@ -288,8 +291,7 @@ cdef Blob *new_result(Shard *shard, const Argv *argv) noexcept:
     """A blob as long as the longest source of a BITOP; NULL if one of them is not a string."""
     cdef Key key
     cdef Entry *entry
-    cdef char scratch[24]
-    cdef size_t n, longest = 0
+    cdef size_t longest = 0
     cdef uint32_t i
     for i in range(3, argv.argc):
         key_at(shard, &argv.args[i], &key)
@@ -297,8 +299,7 @@ cdef Blob *new_result(Shard *shard, const Argv *argv) noexcept:
         if entry != NULL and not store_is_expired(shard.store, entry):
             if entry_type(entry) != TYPE_STRING:
                 return NULL
-            entry_string(entry, scratch, &n)
-            longest = max(longest, n)
+            longest = max(longest, entry_string_length(entry))
     return blob_new(longest, longest, False)
 
 
@@ -343,7 +344,11 @@ cdef int bitop(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
     buffer_free(&mask)
     if blob != NULL:
         result.data = NULL
-        store_set_blob(shard.store, &argv.key, blob, EXPIRE_NONE)
+        if store_compresses(shard.store, blob.length) and store_set_compressed(
+                shard.store, &argv.key, blob.data, blob.length, EXPIRE_NONE) != NULL:
+            blob_release(blob)
+        else:
+            store_set_blob(shard.store, &argv.key, blob, EXPIRE_NONE)
         shard_changed(shard, &argv.key, EVENT_SET, 1)
     elif result.used:
         store_set_string(shard.store, &argv.key, result.data, result.used, EXPIRE_NONE, FORM_RAW)
@@ -519,7 +524,10 @@ cdef int field_operations(Shard *shard, const Argv *argv, Buffer *out, bint writ
     if entry != NULL:
         if unlikely(entry_type(entry) != TYPE_STRING):
             return reply_wrong_type(out)
-        data = entry_string(entry, scratch, &n)
+        if last >= 0:
+            n = entry_string_length(entry)
+        else:
+            data = entry_string(store_read_part(shard.store, &argv.key, entry), scratch, &n)
     if last >= 0:
         grown = entry == NULL or n < <size_t>(last >> 3) + 1
         n = max(n, <size_t>(last >> 3) + 1)

@@ -1,7 +1,8 @@
 """Native handlers of PFADD, PFCOUNT and PFMERGE.
 
 A dense sketch is read and changed in place. A sparse one is copied first, because it may grow or
-turn out to be corrupted, and because the kernel needs padding after it.
+turn out to be corrupted, and because the kernel needs padding after it. A compressed one is
+borrowed from the shared buffer of `entry_string`, so only one sketch can be borrowed at a time.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -19,11 +20,12 @@ from shards.kernels.hll cimport (
     sketch_resize, sketch_to_dense,
 )
 from shards.keyspace.entry cimport (
-    EXPIRE_KEEP, TYPE_STRING, Entry, entry_encoding, entry_string, entry_type,
+    EXPIRE_KEEP, TYPE_STRING, Entry, entry_is_compressed, entry_plain_encoding, entry_string,
+    entry_type,
 )
 from shards.keyspace.store cimport (
-    FORM_RAW, Key, store_find, store_is_expired, store_open_string, store_read, store_set_string,
-    store_write,
+    FORM_PLAIN, FORM_RAW, Key, store_expand, store_find, store_is_expired, store_open_string,
+    store_read, store_set_string, store_write,
 )
 from shards.lane.events cimport EVENT_NONE, EVENT_PFADD
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed
@@ -57,6 +59,17 @@ cdef bint borrow(const Shard *shard, const Entry *entry, Sketch *sketch,
     return True
 
 
+cdef bint borrow_plain(Shard *shard, const Key *key, Entry *entry, Sketch *sketch,
+                       Buffer *out) noexcept:
+    """`borrow`, and keep a valid sketch decompressed if possible."""
+    if not borrow(shard, entry, sketch, out):
+        return False
+    if entry == NULL or not entry_is_compressed(entry):
+        return True
+    entry = store_expand(shard.store, key, entry)
+    return entry_is_compressed(entry) or borrow(shard, entry, sketch, out)
+
+
 cdef inline bint is_dense(const Sketch *sketch) noexcept nogil:
     return sketch.data != NULL and sketch.data[4] == DENSE
 
@@ -72,12 +85,13 @@ cdef void own(Sketch *sketch) noexcept nogil:
     memcpy(sketch.data, borrowed, sketch.length)
 
 
-cdef bint open_single(Shard *shard, const Key *key, const Entry *entry, Sketch *sketch,
+cdef bint open_single(Shard *shard, const Key *key, Entry *entry, Sketch *sketch,
                       Buffer *out) noexcept:
     """`borrow`, and make the value raw, as Redis does when a command may change it."""
-    if not borrow(shard, entry, sketch, out):
+    cdef bint is_embedded = entry != NULL and entry_plain_encoding(entry) == ENCODING_EMBSTR
+    if not borrow_plain(shard, key, entry, sketch, out):
         return False
-    if entry != NULL and entry_encoding(entry) == ENCODING_EMBSTR:
+    if is_embedded:
         sketch.data = <uint8_t *>store_open_string(shard.store, key, sketch.length, 0, 0, False)
     return True
 
@@ -86,7 +100,21 @@ cdef void save(Shard *shard, const Key *key, Sketch *sketch) noexcept:
     """Store a changed copy."""
     sketch.data[ESTIMATE_AT + 7] |= STALE
     store_set_string(
-        shard.store, key, <const char *>sketch.data, sketch.length, EXPIRE_KEEP, FORM_RAW)
+        shard.store, key, <const char *>sketch.data, sketch.length, EXPIRE_KEEP, FORM_PLAIN)
+
+
+cdef void cache_estimate(Shard *shard, const Key *key, Sketch *sketch, int64_t estimate) noexcept:
+    """PFCOUNT runs on a full server too, so a sketch that had no room stays compressed."""
+    cdef char *data
+    if entry_is_compressed(store_find(shard.store, key)):
+        own(sketch)
+        store64(sketch.data + ESTIMATE_AT, <uint64_t>estimate)
+        store_set_string(
+            shard.store, key, <const char *>sketch.data, sketch.length, EXPIRE_KEEP, FORM_RAW)
+        free(sketch.data)
+    else:
+        data = store_open_string(shard.store, key, sketch.length, ESTIMATE_AT, 8, False)
+        store64(data + ESTIMATE_AT, <uint64_t>estimate)
 
 
 cdef bint raise_maxima(const Sketch *borrowed, uint8_t *maxima) noexcept nogil:
@@ -159,7 +187,7 @@ cdef bint read_all(Shard *shard, const Arg *names, uint32_t count, uint8_t *maxi
     any_dense[0] = False
     for i in range(count):
         key_at(shard, &names[i], &key)
-        if not borrow(shard, store_read(shard.store, &key, True), &sketch, out):
+        if not borrow_plain(shard, &key, store_read(shard.store, &key, True), &sketch, out):
             return False
         any_dense[0] |= is_dense(&sketch)
         if sketch.data != NULL and not raise_maxima(&sketch, maxima):
@@ -174,7 +202,6 @@ cdef int pfcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Sketch sketch
     cdef bint any_dense
     cdef int64_t estimate
-    cdef char *data
     if argv.argc > 2:
         if read_all(shard, &argv.args[1], argv.argc - 1, maxima, &any_dense, out):
             reply_integer(out, estimate_of(maxima))
@@ -191,8 +218,7 @@ cdef int pfcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             return fail_corrupted(out)
         estimate = estimate_of(maxima)
         if shard.store.replaying or not shard.store.replica:
-            data = store_open_string(shard.store, &argv.key, sketch.length, ESTIMATE_AT, 8, False)
-            store64(data + ESTIMATE_AT, <uint64_t>estimate)
+            cache_estimate(shard, &argv.key, &sketch, estimate)
             shard_changed(shard, &argv.key, EVENT_NONE, 1)
     reply_integer(out, estimate)
     return NATIVE_DONE

@@ -86,7 +86,7 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with a key's serialized value, for copying to another shard. O(bytes returned)
 
-    Reply "" if the key is missing. For a large value, reply only with its memory usage, as an
+    Reply "" if the key is missing. For a large value, reply only with its plain size, as an
     integer. The caller then fetches the value in chunks with SHARDIS.PIECE.
     """
     parcel = lent(ctx, args[1])
@@ -94,7 +94,7 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.bulk(parcel)
     else:
         ctx.transaction.lent[args[1]] = parcel
-        reply.integer(ctx.keyspace.memory_usage(ctx.database, args[1]) or 0)
+        reply.integer(ctx.keyspace.copy_bytes(ctx.database, args[1]))
 
 
 @command("SHARDIS.PIECE", arity=2, flags=READS)

@@ -89,7 +89,7 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
             results.append(parcel)
         else:
             ctx.transaction.lent[source] = parcel
-            results.append(ctx.keyspace.memory_usage(ctx.database, scratch) or 0)
+            results.append(ctx.keyspace.copy_bytes(ctx.database, scratch))
         ctx.delete(scratch)
     reply.array(len(results))
     for result in results:

@@ -13,7 +13,7 @@ from shards.kernels.hll cimport (
 )
 from shards.keyspace.entry cimport TYPE_SET, TYPE_STRING, TYPE_ZSET, Entry, entry_string, entry_type
 from shards.keyspace.store cimport (
-    Key, store_entry_footprint, store_find, store_is_expired, store_value_length,
+    Key, store_copy_footprint, store_find, store_is_expired, store_value_length,
 )
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at
 from shards.types.zset cimport (
@@ -68,7 +68,7 @@ cdef int sizes(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         entry = peek(shard, &argv.args[i])
         size = Size(KIND_MISSING, 0, 0)
         if entry != NULL:
-            size = Size(KIND_OTHER, store_entry_footprint(shard.store, entry), 0)
+            size = Size(KIND_OTHER, store_copy_footprint(shard.store, entry), 0)
             if entry_type(entry) == TYPE_STRING:
                 size.kind = KIND_SKETCH if is_sketch(entry) else KIND_STRING
             elif entry_type(entry) in (TYPE_SET, TYPE_ZSET):

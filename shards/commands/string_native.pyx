@@ -11,7 +11,7 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memset, strlen
 
 from actors.ipc.mailbox cimport Message, message_move_zmq, zmq_message_close
-from protocol.buffer cimport Buffer, buffer_append
+from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from protocol.envelope cimport RUN_INTERNAL
 from protocol.native cimport likely, out_of_memory, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
@@ -36,7 +36,9 @@ from shards.lane.handler cimport (
     shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
 )
 from shards.memory.assembly cimport Assembly, blob_slice
-from shards.keyspace.entry cimport entry_expire_ms, part_of
+from shards.keyspace.entry cimport (
+    entry_decompress, entry_expire_ms, entry_is_compressed, entry_string_length, part_of,
+)
 from shards.keyspace.keyspace cimport (
     EXPIRE_KEEP, EXPIRE_NONE, INLINE_BYTES_MAX, TYPE_STRING, Blob, Database, Entry, Key,
     entry_blob, entry_integer, entry_string, entry_type, store_append, store_delete, store_find,
@@ -44,7 +46,8 @@ from shards.keyspace.keyspace cimport (
     store_set_blob, store_set_integer, store_set_range, store_set_string, store_touch, store_write,
 )
 from shards.keyspace.store cimport (
-    FORM_SHORTEST, FORM_TEXT, store_changing, store_has_passed, store_set_expire,
+    FORM_SHORTEST, FORM_TEXT, store_changing, store_compresses, store_has_passed, store_read_part,
+    store_set_compressed, store_set_expire,
 )
 
 cdef extern from *:
@@ -86,19 +89,35 @@ cdef inline int reply_ok(Buffer *out) noexcept nogil:
     return NATIVE_DONE
 
 
-cdef int reply_string(Shard *shard, const Entry *entry, Buffer *out) noexcept nogil:
-    """A string entry as a bulk string; a large one by reference."""
+cdef void reply_decompressed(const Entry *entry, Buffer *out) noexcept nogil:
+    """Decompress a string straight into its reply."""
+    cdef size_t n = entry_string_length(entry)
+    reply_header(out, c"$", <int64_t>n)
+    entry_decompress(entry, buffer_reserve(out, n + 2))
+    out.used += n
+    buffer_append(out, b"\r\n", 2)
+
+
+cdef inline void reply_copy(const Entry *entry, Buffer *out) noexcept nogil:
     cdef char scratch[24]
     cdef size_t n
     cdef const char *data
+    if unlikely(entry_is_compressed(entry)):
+        reply_decompressed(entry, out)
+    else:
+        data = entry_string(entry, scratch, &n)
+        reply_bulk(out, data, n)
+
+
+cdef int reply_string(Shard *shard, const Entry *entry, Buffer *out) noexcept nogil:
+    """A string entry as a bulk string; a large one by reference."""
     cdef Blob *blob = entry_blob(entry)
     if unlikely(blob != NULL and exceeds(blob.length, BLOB_REPLY_BYTES_MIN)):
         __sync_fetch_and_add(&blob.references, 1)
         shard.blob = blob
         reply_header(out, c"$", <int64_t>blob.length)
         return NATIVE_BLOB
-    data = entry_string(entry, scratch, &n)
-    reply_bulk(out, data, n)
+    reply_copy(entry, out)
     return NATIVE_DONE
 
 
@@ -231,6 +250,9 @@ cdef void set_value(Shard *shard, const Key *key, const Arg *value, int64_t expi
     cdef Blob *blob
     if unlikely(shard.adopt != NULL and value.length > INLINE_BYTES_MAX
                 and value.length > shard.adopt.size // 4 * 3):
+        if store_compresses(shard.store, value.length) and store_set_compressed(
+                shard.store, key, value.data, value.length, expire_ms) != NULL:
+            return
         blob = adopt_value(shard.adopt, value)
         shard.adopt = NULL
         store_set_blob(shard.store, key, blob, expire_ms)
@@ -552,13 +574,6 @@ cdef int fail_too_long(Buffer *out) noexcept nogil:
     return fail(out, b"ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 
 
-cdef size_t string_length(const Entry *entry) noexcept nogil:
-    cdef char scratch[24]
-    cdef size_t n
-    entry_string(entry, scratch, &n)
-    return n
-
-
 cdef int append(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Entry *entry = store_find(shard.store, &argv.key)
     cdef const Arg *value = &argv.args[2]
@@ -569,7 +584,7 @@ cdef int append(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     elif entry_type(entry) != TYPE_STRING:
         store_touch(shard.store, entry)
         return reply_wrong_type(out)
-    elif string_length(entry) + value.length > <size_t>shard.bulk_bytes_max:
+    elif entry_string_length(entry) + value.length > <size_t>shard.bulk_bytes_max:
         store_touch(shard.store, entry)
         return fail_too_long(out)
     else:
@@ -587,7 +602,7 @@ cdef int strlen_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     elif entry_type(entry) != TYPE_STRING:
         return reply_wrong_type(out)
     else:
-        reply_integer(out, <int64_t>string_length(entry))
+        reply_integer(out, <int64_t>entry_string_length(entry))
     return NATIVE_DONE
 
 
@@ -607,11 +622,14 @@ cdef int getrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         return NATIVE_DONE
     if entry_type(entry) != TYPE_STRING:
         return reply_wrong_type(out)
-    data = entry_string(entry, scratch, &n)
-    if part_of(<int64_t>n, &start, &end):
-        reply_bulk(out, data + start, <size_t>(end - start + 1))
-    else:
+    n = entry_string_length(entry)
+    if not part_of(<int64_t>n, &start, &end):
         reply_bulk(out, b"", 0)
+        return NATIVE_DONE
+    if <size_t>(end - start + 1) <= n // 2:     # more costs about as much as a GET
+        entry = store_read_part(shard.store, &argv.key, entry)
+    data = entry_string(entry, scratch, &n)
+    reply_bulk(out, data + start, <size_t>(end - start + 1))
     return NATIVE_DONE
 
 
@@ -628,7 +646,7 @@ cdef int setrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if entry != NULL and entry_type(entry) != TYPE_STRING:
         return reply_wrong_type(out)
     if value.length == 0:
-        reply_integer(out, <int64_t>string_length(entry) if entry != NULL else 0)
+        reply_integer(out, <int64_t>entry_string_length(entry) if entry != NULL else 0)
         return NATIVE_DONE
     if offset > shard.bulk_bytes_max - <int64_t>value.length:
         return fail_too_long(out)
@@ -686,14 +704,15 @@ cdef int mget(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -
         if entry == NULL or entry_type(entry) != TYPE_STRING:
             reply_null(out, shard.resp)
         else:
-            data = entry_string(entry, scratch, &n)
+            n = entry_string_length(entry)
             if unlikely(out.used - start + n > limit):
                 limit = reply_limit(ctx, shard)
                 if out.used - start + n > limit:
+                    data = entry_string(entry, scratch, &n)
                     reply_header(out, c"$", n)
                     buffer_append(out, data, min(n, limit))
                     break
-            reply_bulk(out, data, n)
+            reply_copy(entry, out)
     return NATIVE_DONE
 
 

@@ -282,7 +282,7 @@ class Saving:
             (b"redis-ver", REDIS_VERSION.encode()),
             (b"redis-bits", b"64"),
             (b"ctime", b"%d" % int(time.time())),
-            (b"used-mem", b"%d" % self.keyspace.used_memory),
+            (b"used-mem", b"%d" % (self.keyspace.used_memory + self.keyspace.compression_saving)),
             *(position_fields(position) if position else ()),
             (b"aof-base", b"%d" % is_base),
             *stamp,

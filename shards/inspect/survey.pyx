@@ -10,8 +10,9 @@ from libc.stdlib cimport calloc, free, malloc
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.slots cimport SLOTS, key_slot
 from shards.inspect.hot_keys cimport HotKeys
+from shards.keyspace.entry cimport entry_string_length
 from shards.keyspace.keyspace cimport (
-    TYPE_STRING, Database, Entry, EntryList, Keyspace, Store, entry_key, entry_string, entry_type,
+    TYPE_STRING, Database, Entry, EntryList, Keyspace, Store, entry_key, entry_type,
     store_entry_footprint, store_hash, store_value_length, store_walk,
 )
 from shards.keyspace.table cimport table_size
@@ -244,12 +245,9 @@ cdef class Survey:
 
 cdef uint64_t length_of(const Store *store, const Entry *entry) noexcept:
     """How many elements a value has; of a string, bytes."""
-    cdef char scratch[24]
-    cdef size_t n
     if entry_type(entry) != TYPE_STRING:
         return store_value_length(store, entry)
-    entry_string(entry, scratch, &n)
-    return n
+    return entry_string_length(entry)
 
 
 cdef double average_of(const SlotFigures *slot, double elsewhere) noexcept:

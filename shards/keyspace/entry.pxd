@@ -8,7 +8,8 @@ pointer to its structure. Nothing behind the header is aligned: it is read throu
 
 Encodings of strings: ENCODING_RAW is bytes inline, more than 44 or grown in place; ENCODING_INT is
 8 bytes, a C int64; ENCODING_EMBSTR is bytes inline, at most 44; ENCODING_BLOB is a pointer to a
-reference-counted Blob, for values beyond INLINE_BYTES_MAX.
+reference-counted Blob, for values beyond INLINE_BYTES_MAX; ENCODING_COMPRESSED is the stored form
+of shards/memory/compression, always inline.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -17,6 +18,7 @@ from libc.string cimport memcmp, memcpy
 from protocol.native cimport load32, load64, store32, store64, unlikely
 from protocol.numbers cimport format_int64, parse_int64
 from shards.memory.blob cimport Blob
+from shards.memory.compression cimport decompress_into, decompress_to_scratch, decompressed_length
 from shards.types.kinds cimport (
     ENCODING_BLOB,
     ENCODING_EMBSTR,
@@ -38,6 +40,9 @@ from shards.types.kinds cimport (
     EntryType,
 )
 
+cdef extern from *:
+    # Ours; shows as the encoding that the plain string would have.
+    const EntryEncoding ENCODING_COMPRESSED "14"
 
 cdef enum:
     INLINE_BYTES_MAX = 65536
@@ -151,8 +156,49 @@ cdef inline Blob *entry_blob(const Entry *entry) noexcept nogil:
     return NULL
 
 
+cdef inline bint entry_is_compressed(const Entry *entry) noexcept nogil:
+    return entry_encoding(entry) == ENCODING_COMPRESSED
+
+
+cdef inline size_t entry_string_length(const Entry *entry) noexcept nogil:
+    """The plain length of a string. O(1)"""
+    cdef char digits[24]
+    cdef EntryEncoding encoding = entry_encoding(entry)
+    if encoding == ENCODING_INT:
+        return <size_t>format_int64(digits, <int64_t>load64(entry_value(entry)))
+    if encoding == ENCODING_BLOB:
+        return (<Blob *>entry_pointer(entry)).length
+    if unlikely(encoding == ENCODING_COMPRESSED):
+        return decompressed_length(entry_value(entry))
+    return entry.value_length
+
+
+cdef inline size_t entry_saving(const Entry *entry) noexcept nogil:
+    """The bytes that compression saves, and that a copy of the value needs on top."""
+    if not entry_is_compressed(entry):
+        return 0
+    cdef size_t plain = decompressed_length(entry_value(entry))
+    return plain - min(plain, <size_t>entry.value_length)
+
+
+cdef inline EntryEncoding entry_plain_encoding(const Entry *entry) noexcept nogil:
+    """The encoding as clients see it, which compression does not change."""
+    if not entry_is_compressed(entry):
+        return entry_encoding(entry)
+    return ENCODING_EMBSTR if entry_string_length(entry) <= EMBSTR_BYTES_MAX else ENCODING_RAW
+
+
+cdef inline void entry_decompress(const Entry *entry, char *target) noexcept nogil:
+    """Write the `entry_string_length` bytes of a compressed string."""
+    decompress_into(target, entry_value(entry), entry.value_length)
+
+
 cdef inline const char *entry_string(const Entry *entry, char *scratch, size_t *n) noexcept nogil:
-    """The bytes of a string; an int is formatted into scratch (24 bytes)."""
+    """The bytes of a string; an int is formatted into scratch (24 bytes).
+
+    A compressed one is decompressed into a shared buffer, in O(n). So use or copy the bytes before
+    the next call, and before any call that may change a key: its hooks read strings too.
+    """
     cdef const char *data = entry_value(entry)
     cdef EntryEncoding encoding = entry_encoding(entry)
     cdef Blob *blob
@@ -163,6 +209,9 @@ cdef inline const char *entry_string(const Entry *entry, char *scratch, size_t *
         blob = <Blob *><size_t>load64(data)
         n[0] = blob.length
         return blob.data
+    if unlikely(encoding == ENCODING_COMPRESSED):
+        n[0] = decompressed_length(data)
+        return decompress_to_scratch(data, entry.value_length)
     n[0] = entry.value_length
     return data
 
@@ -174,9 +223,11 @@ cdef inline bint entry_integer(const Entry *entry, int64_t *value) noexcept nogi
     if entry_encoding(entry) == ENCODING_INT:
         value[0] = <int64_t>load64(entry_value(entry))
         return True
-    if entry_encoding(entry) == ENCODING_BLOB or entry.value_length > 20:
+    if entry_encoding(entry) == ENCODING_BLOB or entry_string_length(entry) > 20:
         return False
-    return parse_int64(entry_value(entry), entry.value_length, value)
+    cdef size_t n = 0
+    cdef const char *data = entry_string(entry, NULL, &n)
+    return parse_int64(data, n, value)
 
 
 cdef inline void entry_set_kind(Entry *entry, EntryType type,

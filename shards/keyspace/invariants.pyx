@@ -13,14 +13,20 @@ from shards.keyspace.entry cimport (
     entry_bytes,
     entry_encoding,
     entry_has_pointer,
+    entry_is_compressed,
     entry_key,
     entry_pointer,
+    entry_string_length,
     entry_type,
+    entry_value,
 )
 from shards.keyspace.field_index cimport entry_field_deadline
 from shards.keyspace.hidden cimport is_hidden
 from shards.memory.allocation cimport malloc_usable_size, mapped_bytes
-from shards.keyspace.store cimport Database, Store, store_entry_footprint, store_hash
+from shards.memory.compression cimport check_compressed
+from shards.keyspace.store cimport (
+    CompressedStrings, Database, Store, store_entry_footprint, store_hash,
+)
 from shards.keyspace.table cimport (
     TABLE_MAP_BYTES,
     TAG_MASK,
@@ -143,6 +149,33 @@ cdef int check_index(Store *store, Database *database, Table **tables, uint32_t 
     return 0
 
 
+cdef int check_compressed_in(Table *table, CompressedStrings *found) except -1:
+    cdef const Entry *entry
+    cdef uint64_t bucket
+    for bucket in table_buckets(table)[:<size_t>table.mask + 1]:
+        entry = bucket_entry(bucket)
+        if bucket and entry_is_compressed(entry):
+            require(entry_type(entry) == TYPE_STRING, "only a string can be compressed")
+            check_compressed(entry_value(entry), entry.value_length)
+            found.count += 1
+            found.stored_bytes += entry.value_length
+            found.plain_bytes += entry_string_length(entry)
+    return check_compressed_in(table.old, found) if table.old != NULL else 0
+
+
+cdef int check_compressed_strings(const Database *database) except -1:
+    cdef CompressedStrings found = CompressedStrings(0, 0, 0)
+    cdef uint32_t slot
+    for slot in range(<uint32_t>SLOTS):
+        if database.keys[slot] != NULL:
+            check_compressed_in(database.keys[slot], &found)
+    return require(
+        found.count == database.compressed.count
+        and found.stored_bytes == database.compressed.stored_bytes
+        and found.plain_bytes == database.compressed.plain_bytes,
+        "compressed strings are counted wrongly")
+
+
 cdef bint is_indexed(const Database *database, const char *key, size_t n) noexcept:
     cdef const Zset *index = <Zset *>database.field_index
     return index != NULL and zset_find(index, dict_hash(index.members, key, n), key, n) != NULL
@@ -194,6 +227,7 @@ cdef int store_check(Store *store) except -1:
             check_index(store, database, database.expiring, database.expiring_tree,
                         database.expiring_size, True, &flagged, &bytes)
         check_field_index(store, database, &bytes)
+        check_compressed_strings(database)
         require(bytes == database.pool.bytes, "a database's memory is counted wrongly")
         total += bytes
     require(total == store.used_memory, "used_memory is wrong")

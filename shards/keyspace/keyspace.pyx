@@ -1,19 +1,25 @@
 """The keyspace for Python: the Context of the Python lane and the tests see a Store through it."""
 
-from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
+from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint32_t, uint64_t
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
 from protocol.slots cimport SLOTS, key_slot
+from shards.keyspace.entry cimport (
+    entry_decompress, entry_is_compressed, entry_plain_encoding, entry_string_length,
+)
 from shards.keyspace.fenwick cimport fenwick_add
 from shards.keyspace.hidden cimport is_hidden, set_hidden
 from shards.keyspace.invariants cimport store_check
 from shards.memory.allocation cimport malloc_usable_size
+from shards.memory.compression cimport COMPRESSED_BYTES_MIN
 from shards.keyspace.reaper cimport (
     reaper_free_blob, reaper_free_database, reaper_free_value, reaper_freed, reaper_start,
     reaper_stop, reaper_waiting,
 )
-from shards.keyspace.store cimport FORM_RAW, FORM_SHORTEST, FORM_TEXT, store_has_other_readers
+from shards.keyspace.store cimport (
+    FORM_RAW, FORM_SHORTEST, FORM_TEXT, store_copy_footprint, store_has_other_readers,
+)
 from shards.keyspace.table cimport table_footprint
 from shards.types.datatype cimport ENCODING_MODULE
 from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
@@ -21,10 +27,14 @@ from shards.types.kinds cimport TypeHooks
 from shards.types.limits cimport EncodingLimits
 from shards.types.registry cimport type_name
 
+import os
+
 from protocol.errors import WRONG_TYPE, CommandError
 from shards.types.registry import load_core_types
 
 DEFAULT_SEED = bytes(range(16))
+# For tests: if this environment variable is set, every string is compressed, whatever that saves.
+FORCE_COMPRESSION = "SHARDIS_FORCE_COMPRESSION"
 
 cdef enum:
     KEPT_DATABASES = 16         # whose slot indexes outlive a flush; see keep_indexes
@@ -126,6 +136,10 @@ cdef void free_value_later(void *reaper, const TypeHooks *hooks, EntryEncoding e
     reaper_free_value(<Reaper *>reaper, hooks, encoding, value)
 
 
+cdef bint ask_for_room(void *keyspace, size_t size) noexcept:
+    return (<Keyspace>keyspace).room_check(size)
+
+
 cdef class Keyspace:
     """The keyspace of one shard. `database` is a logical number everywhere.
 
@@ -141,6 +155,9 @@ cdef class Keyspace:
         self.store = store_new(
             databases, int.from_bytes(seed[:8], "little"), int.from_bytes(seed[8:], "little"),
             random_seed)
+        if os.environ.get(FORCE_COMPRESSION):
+            self.store.forces_compression = True
+            self.store.compress_bytes_min = 1
 
     def __dealloc__(self):
         if self.store != NULL:
@@ -161,7 +178,7 @@ cdef class Keyspace:
             self.store.hooks.free_value = free_value_later
 
     def set_limits(self, directives):
-        """Take over those of {directive: value} that say how collections are encoded."""
+        """Take over those of {directive: value} that say how values are encoded."""
         cdef EncodingLimits *limits = &self.store.limits
         for name, value in directives.items():
             match name.replace("-", "_"):
@@ -191,6 +208,33 @@ cdef class Keyspace:
                     limits.stream_node_max_entries = value
                 case "hll_sparse_max_bytes":
                     limits.hll_sparse_max_bytes = value
+                case "compress_strings" if not self.store.forces_compression:
+                    self.store.compress_bytes_min = (
+                        <size_t>COMPRESSED_BYTES_MIN if value else SIZE_MAX)
+
+    def limit_expansion(self, has_room not None) -> None:
+        """Ask `has_room(bytes)` before a read leaves a compressed string plain."""
+        self.room_check = has_room
+        self.store.has_room = ask_for_room
+        self.store.room_owner = <void *>self
+
+    @property
+    def compressed(self) -> tuple:
+        """The number of compressed strings, their stored and their plain bytes. O(databases)"""
+        cdef uint64_t count = 0, stored = 0, plain = 0
+        cdef const Database *database
+        for database in self.store.databases[:self.store.database_count]:
+            if database != NULL:
+                count += database.compressed.count
+                stored += database.compressed.stored_bytes
+                plain += database.compressed.plain_bytes
+        return count, stored, plain
+
+    @property
+    def compression_saving(self) -> int:
+        """The bytes by which used_memory would be higher without compression. O(databases)"""
+        _, stored, plain = self.compressed
+        return max(plain - stored, 0)
 
     @property
     def lazyfree_pending(self) -> int:
@@ -452,6 +496,10 @@ cdef class Keyspace:
         cdef const char *data
         if entry == NULL:
             return None
+        if entry_is_compressed(entry):
+            value = PyBytes_FromStringAndSize(NULL, entry_string_length(entry))
+            entry_decompress(entry, PyBytes_AS_STRING(value))
+            return value
         data = entry_string(entry, scratch, &n)
         return PyBytes_FromStringAndSize(data, n)
 
@@ -560,7 +608,7 @@ cdef class Keyspace:
         """What OBJECT ENCODING shows, of an expired key too. O(1)"""
         cdef Key native = self.key(key, database)
         cdef Entry *entry = store_find(self.store, &native)
-        return ENCODING_NAMES[<int>entry_encoding(entry)] if entry != NULL else None
+        return ENCODING_NAMES[<int>entry_plain_encoding(entry)] if entry != NULL else None
 
     def idle_seconds(self, int database, bytes key) -> int | None:
         """Seconds since the key was last touched (OBJECT IDLETIME). O(1)"""
@@ -579,6 +627,31 @@ cdef class Keyspace:
         cdef Key native = self.key(key, database)
         cdef Entry *entry = store_find(self.store, &native)
         return store_entry_footprint(self.store, entry) + 8 if entry != NULL else None
+
+    def copy_bytes(self, int database, bytes key) -> int:
+        """`memory_usage` without compression, for planning a copy; 0 without the key. O(1)"""
+        cdef Key native = self.key(key, database)
+        cdef Entry *entry = store_find(self.store, &native)
+        return store_copy_footprint(self.store, entry) + 8 if entry != NULL else 0
+
+    def sample_strings(self, int count, size_t bytes_max) -> list:
+        """The values of the strings among `count` random keys of each database.
+
+        It stops after `bytes_max`, and skips longer strings. No key counts as used.
+        """
+        cdef uint32_t number
+        cdef size_t total = 0
+        cdef Entry *entry
+        values = []
+        for number in range(self.store.database_count):
+            for _ in range(count):
+                entry = store_random_entry(self.store, number, False)
+                if entry == NULL or total > bytes_max:
+                    break
+                if entry_type(entry) == TYPE_STRING and entry_string_length(entry) <= bytes_max:
+                    total += entry_string_length(entry)
+                    values.append(self.string_bytes(entry))
+        return values
 
     # Entries as a whole
 

@@ -18,13 +18,15 @@ Contract
    recounts it. A Blob that two entries share is charged to both, as each may have to copy it.
 5. O(1) unless said otherwise; no operation stalls on a resize (big tables rehash incrementally).
 6. A type's structures are freed, copied and measured through `store.types`, nowhere else.
+7. Setting a whole string may compress it, and changing a part leaves it plain. Only its footprint
+   shows that. Whoever plans a copy of a value uses `store_copy_footprint`.
 """
 
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from protocol.native cimport unlikely
 from shards.memory.blob cimport Blob
-from shards.keyspace.entry cimport Entry, EntryEncoding, EntryType
+from shards.keyspace.entry cimport Entry, EntryEncoding, EntryType, entry_is_compressed
 from shards.memory.allocation cimport NodeHook, Pool
 from shards.keyspace.table cimport EntryList, Table, TableRules
 from shards.types.dict cimport DictRules
@@ -53,6 +55,11 @@ cdef struct Key:                # all that is known of a key before it is looked
     uint32_t slot
     uint32_t database           # physical
 
+cdef struct CompressedStrings:
+    uint64_t count
+    uint64_t stored_bytes       # of their values
+    uint64_t plain_bytes
+
 cdef struct Database:
     Table **keys                # [SLOTS], owned; NULL where a slot is empty
     Table **expiring            # [SLOTS], owned; only those with a TTL; NULL until one has it
@@ -67,6 +74,7 @@ cdef struct Database:
     const TypeHooks *types      # [16], by EntryType; borrowed from the store
     uint32_t holders            # who reads it on after it was emptied (snapshots)
     bint dropped                # whoever had it has freed it: the last holder does
+    CompressedStrings compressed
 
 # What the store tells those above it. The effects' ones are called while `listening` has their bit.
 cdef struct Hooks:
@@ -142,6 +150,11 @@ cdef struct Store:
     int64_t slowest_expiry_ns   # the slowest of them since somebody has asked; 0: there was none
     bint keeps_indexes          # of databases that are empty: Keyspace.keep_indexes
     uint64_t exchanges          # how often a database was emptied or swapped, hidden slots included
+    size_t compress_bytes_min   # shorter strings are stored plain; SIZE_MAX: all are
+    bint forces_compression     # even where it saves nothing; for tests
+    # Whether a read may use so much more memory, to keep a string decompressed; NULL: it may.
+    bint (*has_room)(void *room_owner, size_t size) noexcept
+    void *room_owner
 
 cdef enum:
     FREE_LATER_BYTES = 1048576
@@ -149,8 +162,9 @@ cdef enum:
 
 cdef enum:                      # what a string is stored as: int, embstr or raw
     FORM_SHORTEST = 0           # an int if it is one
-    FORM_RAW = 1                # raw, as SETRANGE and APPEND do
+    FORM_RAW = 1                # raw, however short it is
     FORM_TEXT = 2               # never an int, as INCRBYFLOAT's result
+    FORM_PLAIN = 3              # raw and never compressed, as SETRANGE and APPEND leave it
 
 cdef Store *store_new(uint32_t databases, uint64_t seed0, uint64_t seed1,
                       uint64_t random_seed) noexcept nogil
@@ -193,7 +207,21 @@ cdef Entry *store_set_string(Store *store, const Key *key, const char *value, si
                              int64_t expire_ms, int form) noexcept
 cdef Entry *store_set_integer(Store *store, const Key *key, int64_t value,
                               int64_t expire_ms) noexcept
-# Takes over the caller's reference.
+# Whether to try `store_set_compressed` for a new string, as `store_set_string` does.
+cdef inline bint store_compresses(const Store *store, size_t n) noexcept nogil:
+    return unlikely(n >= store.compress_bytes_min)
+# Set a string in compressed form. NULL: it does not compress, and nothing has changed. O(n)
+cdef Entry *store_set_compressed(Store *store, const Key *key, const char *value, size_t n,
+                                 int64_t expire_ms) noexcept
+# Set a string from a copy of a compressed entry, with its expiry.
+cdef Entry *store_restore_compressed(Store *store, const Key *key, const Entry *saved) noexcept
+# Keep a compressed string plain from now on, unless memory is short or others have locked it.
+# That is no change: no hook is called. Returns the key's entry. O(n)
+cdef Entry *store_expand(Store *store, const Key *key, Entry *entry) noexcept
+# Before a read of a part of a string, which must not decompress all of it every time.
+cdef inline Entry *store_read_part(Store *store, const Key *key, Entry *entry) noexcept:
+    return store_expand(store, key, entry) if unlikely(entry_is_compressed(entry)) else entry
+# Takes over the caller's reference. The string stays plain.
 cdef Entry *store_set_blob(Store *store, const Key *key, Blob *blob, int64_t expire_ms) noexcept
 # Collections. Their memory is that of a database; the pool is what all calls of a structure take.
 cdef Pool *store_pool(Store *store, uint32_t database) noexcept nogil
@@ -250,6 +278,8 @@ cdef void store_hook_nodes(Store *store, const NodeHook *hook) noexcept nogil
 cdef void store_swap(Store *store, uint32_t first, uint32_t second) noexcept nogil
 
 cdef uint64_t store_entry_footprint(const Store *store, const Entry *entry) noexcept nogil
+# The footprint that the entry would have without compression.
+cdef uint64_t store_copy_footprint(const Store *store, const Entry *entry) noexcept nogil
 cdef uint32_t store_idle_seconds(const Store *store, const Entry *entry) noexcept nogil
 cdef uint32_t store_frequency(const Store *store, const Entry *entry) noexcept nogil
 cdef void store_touch(Store *store, Entry *entry) noexcept nogil

@@ -5,7 +5,7 @@ or `unlink` (take it out). What an entry points to is freed, copied and measured
 `payload_` functions.
 """
 
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from protocol.native cimport (
@@ -41,10 +41,12 @@ from shards.memory.blob cimport (
     blob_retain,
     blob_take_over,
 )
+from shards.memory.compression cimport compress_to_scratch
 from shards.types.naming cimport naming_hooks
 from shards.keyspace.entry cimport (
     EMBSTR_BYTES_MAX,
     ENCODING_BLOB,
+    ENCODING_COMPRESSED,
     ENCODING_EMBSTR,
     ENCODING_INT,
     ENCODING_RAW,
@@ -66,17 +68,23 @@ from shards.keyspace.entry cimport (
     EntryType,
     entry_blob,
     entry_bytes,
+    entry_decompress,
     entry_encoding,
     entry_expire_ms,
     entry_has_pointer,
+    entry_is_compressed,
     entry_key,
     entry_clock,
     entry_pointer,
+    entry_lru,
+    entry_saving,
     entry_set_kind,
+    entry_set_lru,
     entry_set_clock,
     entry_set_uses,
     entry_uses,
     entry_string,
+    entry_string_length,
     entry_type,
     entry_value,
     prefix_bytes,
@@ -180,6 +188,7 @@ cdef Store *store_new(uint32_t databases, uint64_t seed0, uint64_t seed1,
     store.lfu_log_factor = 10
     store.lfu_decay_minutes = 1
     store.inline_bytes_max = INLINE_BYTES.value
+    store.compress_bytes_min = SIZE_MAX
     store.rules.seed = store.seed
     store.rules.buckets_min = 4
     store.rules.incremental_min = 4096
@@ -459,10 +468,20 @@ cdef inline uint64_t payload_bytes(const Database *database, const Entry *entry)
     return hooks.footprint(entry_encoding(entry), entry_pointer(entry))
 
 
+cdef inline void count_compressed(Database *database, const Entry *entry,
+                                  int64_t sign) noexcept nogil:
+    """Add an entry to the database's compressed strings, or subtract it, if it is one."""
+    if unlikely(entry_is_compressed(entry)):
+        database.compressed.count += <uint64_t>sign
+        database.compressed.stored_bytes += <uint64_t>sign * entry.value_length
+        database.compressed.plain_bytes += <uint64_t>sign * entry_string_length(entry)
+
+
 cdef inline void payload_free(Store *store, Database *database, Entry *entry,
                               uint64_t effort_factor) noexcept nogil:
     """Drop what the value points to. store: NULL for a database that was detached."""
     if likely(not entry_has_pointer(entry)):
+        count_compressed(database, entry, -1)
         return
     if entry_type(entry) == TYPE_STRING:
         drop_blob(store, &database.pool, <Blob *>entry_pointer(entry))
@@ -520,6 +539,10 @@ cdef uint64_t store_entry_footprint(const Store *store, const Entry *entry) noex
             total += store.types[<int>entry_type(entry)].footprint(
                 entry_encoding(entry), entry_pointer(entry))
     return total
+
+
+cdef uint64_t store_copy_footprint(const Store *store, const Entry *entry) noexcept nogil:
+    return store_entry_footprint(store, entry) + entry_saving(entry)
 
 
 # Lookups
@@ -929,14 +952,58 @@ cdef Entry *set_blob_at(Store *store, const Key *key, uint64_t *bucket, Blob *bl
     return entry
 
 
+cdef Entry *set_stored_at(Store *store, const Key *key, uint64_t *bucket, const char *stored,
+                          size_t n, int64_t expire_ms) noexcept nogil:
+    cdef Entry *entry = place(store, key, bucket, TYPE_STRING, ENCODING_COMPRESSED, n, expire_ms)
+    memcpy(entry_value(entry), stored, n)
+    count_compressed(store.databases[key.database], entry, 1)
+    return entry
+
+
+cdef Entry *store_set_compressed(Store *store, const Key *key, const char *value, size_t n,
+                                 int64_t expire_ms) noexcept:
+    cdef const char *stored = compress_to_scratch(value, n, store.forces_compression, &n)
+    if stored == NULL:
+        return NULL
+    return set_stored_at(store, key, replaced_bucket(store, key), stored, n, expire_ms)
+
+
+cdef Entry *store_restore_compressed(Store *store, const Key *key, const Entry *saved) noexcept:
+    return set_stored_at(store, key, replaced_bucket(store, key), entry_value(saved),
+                         saved.value_length, entry_expire_ms(saved))
+
+
+cdef Entry *store_expand(Store *store, const Key *key, Entry *entry) noexcept:
+    cdef size_t n = entry_string_length(entry)
+    cdef EntryEncoding encoding = ENCODING_EMBSTR if n <= EMBSTR_BYTES_MAX else ENCODING_RAW
+    cdef uint32_t usage = entry_lru(entry)
+    cdef const char *data
+    cdef Blob *blob
+    if store_has_other_readers(store, key) or (
+            store.has_room != NULL and not store.has_room(store.room_owner, entry_saving(entry))):
+        return entry
+    if n > store.inline_bytes_max:
+        blob = blob_new(n, n, False)
+        entry_decompress(entry, <char *>blob.data)
+        entry = set_blob_at(store, key, find_bucket(store, key), blob, EXPIRE_KEEP)
+    else:
+        data = entry_string(entry, NULL, &n)
+        entry = place(store, key, find_bucket(store, key), TYPE_STRING, encoding, n, EXPIRE_KEEP)
+        memcpy(entry_value(entry), data, n)
+    entry_set_lru(entry, usage)
+    return entry
+
+
 cdef Entry *store_set_string(Store *store, const Key *key, const char *value, size_t n,
                              int64_t expire_ms, int form) noexcept:
     cdef uint64_t *bucket = replaced_bucket(store, key)
     cdef Entry *entry
     cdef Blob *blob
     cdef int64_t number
+    cdef const char *stored
+    cdef size_t stored_bytes
     cdef EntryEncoding encoding = ENCODING_RAW
-    if form != FORM_RAW and n <= EMBSTR_BYTES_MAX:
+    if form != FORM_RAW and form != FORM_PLAIN and n <= EMBSTR_BYTES_MAX:
         if (form == FORM_SHORTEST and n <= 20 and n > 0
                 and (<uint8_t>(value[0] - 48) <= 9 or value[0] == c'-')
                 and parse_int64(value, n, &number)):
@@ -944,6 +1011,12 @@ cdef Entry *store_set_string(Store *store, const Key *key, const char *value, si
             store64(entry_value(entry), <uint64_t>number)
             return entry
         encoding = ENCODING_EMBSTR
+    # The length of a compressed string says whether it is raw.
+    if store_compresses(store, n) and form != FORM_PLAIN and (
+            n > EMBSTR_BYTES_MAX or form != FORM_RAW):
+        stored = compress_to_scratch(value, n, store.forces_compression, &stored_bytes)
+        if stored != NULL:
+            return set_stored_at(store, key, bucket, stored, stored_bytes, expire_ms)
     if likely(not observed(n > store.inline_bytes_max, INLINE_BYTES)):
         entry = place(store, key, bucket, TYPE_STRING, encoding, n, expire_ms)
         memcpy(entry_value(entry), value, n)
@@ -1040,8 +1113,9 @@ cdef char *open_inline(Store *store, const Key *key, uint64_t *bucket, size_t le
     cdef size_t head = <size_t>(entry_value(before) - <char *>before)
     cdef size_t n, room
     cdef char scratch[24]
-    cdef bint number = entry_encoding(before) == ENCODING_INT
-    entry_string(before, scratch, &n)
+    cdef bint is_encoded = entry_encoding(before) == ENCODING_INT or entry_is_compressed(before)
+    cdef const char *data = entry_string(before, scratch, &n)
+    count_compressed(database, before, -1)
     if malloc_usable_size(before) < head + length:
         room = with_spare(length) if spare and n else length
         if room > store.inline_bytes_max:
@@ -1049,8 +1123,8 @@ cdef char *open_inline(Store *store, const Key *key, uint64_t *bucket, size_t le
         entry = <Entry *>pool_resize(&database.pool, before, head + room)
         if entry != before:
             moved(database, key, entry, bucket, indexed)
-    if number:
-        memcpy(<char *>entry + head, scratch, n)
+    if is_encoded:
+        memcpy(<char *>entry + head, data, n)
     if length > n:
         memset(<char *>entry + head + n, 0, length - n)
     entry_set_kind(entry, TYPE_STRING, ENCODING_RAW)
@@ -1070,6 +1144,9 @@ cdef char *open_string(Store *store, const Key *key, uint64_t *bucket, size_t le
         blob = blob_new(length, length, True)
         set_blob_at(store, key, NULL, blob, EXPIRE_NONE)
         return <char *>blob.data
+    entry = bucket_entry(bucket[0])
+    if unlikely(entry_is_compressed(entry)) and length == entry_string_length(entry):
+        spare = False           # it is decompressed, but does not grow
     if length > store.inline_bytes_max or entry_blob(bucket_entry(bucket[0])) != NULL:
         return open_blob(store, key, bucket, length, first, changing, spare)
     return open_inline(store, key, bucket, length, spare)
@@ -1078,21 +1155,17 @@ cdef char *open_string(Store *store, const Key *key, uint64_t *bucket, size_t le
 cdef char *store_open_string(Store *store, const Key *key, size_t length, size_t first,
                            size_t changing, bint spare) noexcept:
     cdef uint64_t *bucket = changing_bucket(store, key)
-    cdef char scratch[24]
-    cdef size_t n = 0
-    if bucket != NULL:
-        entry_string(bucket_entry(bucket[0]), scratch, &n)
+    cdef size_t n = entry_string_length(bucket_entry(bucket[0])) if bucket != NULL else 0
     return open_string(store, key, bucket, length if length > n else n, first, changing, spare)
 
 
 cdef size_t store_append(Store *store, const Key *key, const char *value, size_t n) noexcept:
     cdef uint64_t *bucket = changing_bucket(store, key)
-    cdef char scratch[24]
     cdef size_t length
     if bucket == NULL:
         store_set_string(store, key, value, n, EXPIRE_NONE, FORM_SHORTEST)
         return n
-    entry_string(bucket_entry(bucket[0]), scratch, &length)
+    length = entry_string_length(bucket_entry(bucket[0]))
     if length + n < n:
         out_of_memory(n)
     memcpy(open_string(store, key, bucket, length + n, length, n, True) + length, value, n)
@@ -1102,10 +1175,7 @@ cdef size_t store_append(Store *store, const Key *key, const char *value, size_t
 cdef size_t store_set_range(Store *store, const Key *key, size_t offset, const char *value,
                             size_t n) noexcept:
     cdef uint64_t *bucket = changing_bucket(store, key)
-    cdef char scratch[24]
-    cdef size_t length = 0
-    if bucket != NULL:
-        entry_string(bucket_entry(bucket[0]), scratch, &length)
+    cdef size_t length = entry_string_length(bucket_entry(bucket[0])) if bucket != NULL else 0
     if n == 0:
         return length
     if offset + n < n:
@@ -1222,11 +1292,13 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
     entry = entry_new(store, database, target, entry_type(before), entry_encoding(before),
                       before.value_length, entry_expire_ms(before))
     memcpy(entry_value(entry), entry_value(before), before.value_length)
+    count_compressed(database, entry, 1)
     if copy:
         if entry_has_pointer(before):
             store64(entry_value(entry), <uint64_t><size_t>payload_copy(home, database, before))
     else:
         bytes = payload_bytes(home, before)
+        count_compressed(home, before, -1)
         entry_set_uses(entry, entry_uses(before))
         unindex_fields(&home.pool, &home.field_index, before)
         unlink(store, home, source, before, find_bucket(store, source))

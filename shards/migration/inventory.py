@@ -48,15 +48,16 @@ def _measure(runner: Runner, message: MeasureSlots, found: list[list[int]]) -> I
         if not runner.keyspace.slot_databases(slot):
             found.append([])
             continue
-        size = documents = element = whole = pinned = 0
+        size = documents = element = whole = pinned = saved = 0
         for step in measure_slot(runner.keyspace, slot, message["streams"], message["pieces"]):
             size, documents, pinned = size + step[0], documents + step[1], pinned + step[4]
             element, whole = max(element, step[2]), max(whole, step[3])
-            if size > message["largest"]:
+            saved += step[5]
+            if size + saved > message["largest"]:
                 break
             yield True
-        found.append([size, documents, element, whole, pinned])
-        left -= size
+        found.append([size, documents, element, whole, pinned, saved])
+        left -= size + saved
         if left < 0:
             break
 

@@ -231,12 +231,12 @@ class Leaving:
     def left_bytes(self) -> int:
         """Estimate how many bytes remain to be sent, once the initial copy is complete. O(1)"""
         weighed = sum(
-            self.keyspace.memory_usage(database, key) or len(key)
+            self.keyspace.copy_bytes(database, key) or len(key)
             for database, key in islice(self.changes.keys, WEIGHED_MAX)
         )
         left = weighed * max(len(self.changes.keys), WEIGHED_MAX) // WEIGHED_MAX
         if self.unfinished is not None:
-            size = self.keyspace.memory_usage(*self.unfinished) or 0
+            size = self.keyspace.copy_bytes(*self.unfinished)
             left += max(size - self.sent_bytes, 0)
         return left + sum(map(len, self.parts)) + self.following.waiting_bytes
 

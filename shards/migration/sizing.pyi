@@ -5,7 +5,7 @@ from shards.keyspace.keyspace import Keyspace
 
 def measure_slot(
     keyspace: Keyspace, slot: int, streams: bool = True, pieces: bool = False
-) -> Iterator[tuple[int, int, int, int, int]]:
+) -> Iterator[tuple[int, int, int, int, int, int]]:
     """Scan a slot that is not hidden, and yield a SlotSize's fields for each batch of keys.
 
     Without `streams`, a JSON document counts as a value that is copied whole. With `pieces`,

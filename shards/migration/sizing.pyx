@@ -7,7 +7,8 @@ from libc.stdint cimport uint32_t, uint64_t
 from persistence.rdb.core_types cimport core_type
 from protocol.slots cimport SLOTS
 from shards.keyspace.entry cimport (
-    TYPE_HASH, TYPE_STRING, Entry, EntryType, entry_encoding, entry_key, entry_pointer, entry_type,
+    TYPE_HASH, TYPE_STRING, Entry, EntryType, entry_encoding, entry_key, entry_pointer,
+    entry_saving, entry_type,
 )
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.store cimport (
@@ -100,7 +101,7 @@ cdef tuple search_step(Keyspace keyspace, int database, bytes name, place):
 
 cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t cursor,
                         bint streams, list large):
-    cdef uint64_t size, total = 0, documents = 0, element = 0, whole = 0, pinned = 0
+    cdef uint64_t size, total = 0, documents = 0, element = 0, whole = 0, pinned = 0, saved = 0
     cdef EntryType type
     cdef Entry *entry
     cdef size_t i, length
@@ -114,6 +115,7 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
         name = entry_key(entry, &length)
         element = max(element, <uint64_t>length)
         if type == TYPE_STRING:
+            saved += entry_saving(entry)
             continue
         if is_pinned(entry):
             pinned += size
@@ -127,7 +129,7 @@ cdef tuple measure_step(Store *store, uint32_t database, uint32_t slot, uint64_t
             whole = size
     if database != store.physical[0]:
         documents = 0
-    return cursor, (total, documents, element, whole, pinned)
+    return cursor, (total, documents, element, whole, pinned, saved)
 
 
 def measure_slot(Keyspace keyspace not None, uint32_t slot, bint streams=True, bint pieces=False):
@@ -142,7 +144,7 @@ def measure_slot(Keyspace keyspace not None, uint32_t slot, bint streams=True, b
                 name, place = large.pop(), None
                 while place != 0:
                     place, piece = search_step(keyspace, database, name, place or 0)
-                    yield 0, 0, piece, 0, 0
+                    yield 0, 0, piece, 0, 0, 0
 
 
 def add_key_counts(Keyspace keyspace not None, int number, uint32_t[::1] counts not None):

@@ -22,6 +22,7 @@ from shards.lane.pace import Pace
 from shards.migration.compaction import Compactor
 from shards.modules.timeseries.labels import purge_labels
 from shards.port.port import ShardPort
+from shards.process.compression import Compression
 from shards.process.key_sampling import KeySampling
 from shards.process.memory_stats import used_memory
 from shards.process.ordered_census import OrderedCensus
@@ -65,6 +66,7 @@ class Cron:
         monitor: Monitor,
         port: ShardPort | None,
         compactor: Compactor,
+        compression: Compression,
     ) -> None:
         self.boot = boot
         self.loop = loop
@@ -76,6 +78,7 @@ class Cron:
         self.surveying = surveying
         self.monitor = monitor
         self.port = port
+        self.compression = compression
         self.runner = executor.runner
         self.keyspace = self.runner.keyspace
         self.expire_cycle_us = 0
@@ -133,6 +136,7 @@ class Cron:
             self.purge_pace.skip()
             self._purge_labels()
         trim_links()
+        self.compression.cron()
         page, index = self.boot.page, self.boot.index
         page.set_shard(index, "used_memory", used_memory(self.executor))
         page.set_shard(index, "keys", self.keyspace.total_size)

@@ -15,6 +15,7 @@ from shards.execution.scripts.scripts import ShardScripts
 from shards.lane.context import Settings
 from shards.modules.search.index.settings import SEARCH
 from shards.port.port import ShardPort
+from shards.process.compression import Compression
 from shards.process.key_sampling import KeySampling
 
 NEVER_MS = 10**9
@@ -39,6 +40,7 @@ class LiveConfig:
         surveying: KeySampling,
         monitor: Monitor,
         port: ShardPort | None,
+        compression: Compression,
     ) -> None:
         self.boot = boot
         self.executor = executor
@@ -49,6 +51,7 @@ class LiveConfig:
         self.surveying = surveying
         self.monitor = monitor
         self.port = port
+        self.compression = compression
         self.runner = executor.runner
         self.keyspace = self.runner.keyspace
 
@@ -87,6 +90,7 @@ class LiveConfig:
             self.port.dispatcher.set_monitor(self.monitor, tracking)
         self.share_tracking()
         self.keyspace.set_limits(changes)
+        self.compression.apply()
         self.keyspace.lfu = b"lfu" in self.settings.maxmemory_policy
         self._limit_memory()
         self.keyspace.lfu_log_factor = self.settings.lfu_log_factor

@@ -55,6 +55,7 @@ from shards.modules import native
 from shards.modules.definitions import current_definitions, restore_definitions
 from shards.port.port import ShardPort
 from shards.process import aof_control, node
+from shards.process.compression import Compression
 from shards.process.cron import Cron
 from shards.process.flush_gate import FlushGate
 from shards.process.indexing import Indexing
@@ -237,6 +238,7 @@ class ShardProcess:
             self.router,
             self._slots_of,
         )
+        self.compression = Compression(boot, self.runner, self.values)
         self.cron = Cron(
             boot,
             self.loop,
@@ -248,6 +250,7 @@ class ShardProcess:
             self.monitor,
             self.port,
             self.compactor,
+            self.compression,
         )
         self.cron.on_tick = self.recording.report_memory
         self.config = LiveConfig(
@@ -260,6 +263,7 @@ class ShardProcess:
             self.surveying,
             self.monitor,
             self.port,
+            self.compression,
         )
         self.stats = StatsReporter(
             self.executor,
@@ -323,7 +327,9 @@ class ShardProcess:
             self.scheduler.watch(self.port.reactor.fileno(), select.EPOLLIN, self.port.reactor.tick)
         self.memory.record_baseline()
         if not self.boot.joins:
+            watching = asyncio.create_task(self.compression.watch_load())
             await self.loader.load(self.indexing)
+            watching.cancel()
         self.recording.loaded()
         if not self.paused[0]:
             self.loader.expire_loaded()

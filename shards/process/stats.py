@@ -91,6 +91,7 @@ class StatsReporter:
         self.executor.serving.delegates.drop_served()
         process = own_process_stats()
         memory = self.memory.statistics(process["rss"])
+        compressed, stored_bytes, plain_bytes = keyspace.compressed
         memory["overhead_memory"] += self.executor.tracking.figures[-1]
         return {
             **process,
@@ -102,6 +103,9 @@ class StatsReporter:
             "commands": self.runner.command_statistics(),
             "errors": {code.decode(errors="replace"): n for code, n in self.runner.errors.items()},
             "used_memory": used_memory(self.executor),
+            "compressed_strings": compressed,
+            "compressed_stored_bytes": stored_bytes,
+            "compressed_plain_bytes": plain_bytes,
             "lazyfree_pending": keyspace.lazyfree_pending,
             "lazyfreed": keyspace.lazyfreed - self.lazyfreed_before,
             "expired_stale_percent": keyspace.expired_stale_percent,

@@ -12,11 +12,12 @@ from shards.kernels.hll cimport (
     DENSE, DENSE_BYTES, HEADER_BYTES, REGISTER_COUNT, SPARSE, Run, Sketch, dense_get,
     run_at, sketch_new, sketch_resize, sketch_to_dense,
 )
+from shards.keyspace.entry cimport entry_plain_encoding
 from shards.keyspace.keyspace cimport (
-    ENCODING_BLOB, ENCODING_RAW, EXPIRE_KEEP, TYPE_STRING, Entry, Key, Keyspace, entry_encoding,
+    ENCODING_BLOB, ENCODING_RAW, EXPIRE_KEEP, TYPE_STRING, Entry, Key, Keyspace,
     entry_string, entry_type, store_read, store_set_string, store_write,
 )
-from shards.keyspace.store cimport FORM_RAW
+from shards.keyspace.store cimport FORM_PLAIN
 
 INVALID = b"INVALIDOBJ Corrupted HLL object detected"
 NOT_ONE = b"WRONGTYPE Key is not a valid HyperLogLog string value."
@@ -64,7 +65,7 @@ cdef class Hll:
         sketch_resize(&hll.sketch, n)
         memcpy(hll.sketch.data, data, n)
         hll.found = True
-        hll.raw = entry_encoding(entry) == ENCODING_RAW or entry_encoding(entry) == ENCODING_BLOB
+        hll.raw = entry_plain_encoding(entry) in (ENCODING_RAW, ENCODING_BLOB)
         return hll
 
     @property
@@ -107,7 +108,7 @@ cdef class Hll:
     def store(self) -> None:
         """Put it back as the key's value, which is raw and keeps its expiry. O(n)"""
         store_set_string(self.keyspace.store, &self.key, <const char *>self.sketch.data,
-                         self.sketch.length, EXPIRE_KEEP, FORM_RAW)
+                         self.sketch.length, EXPIRE_KEEP, FORM_PLAIN)
         self.raw = True
 
     def unshare(self) -> None:

@@ -147,7 +147,7 @@ def test_consumers_see_the_keys_of_all_databases_together(scene, either_directio
 
 
 def test_large_values_are_sent_in_pieces(scene, monkeypatch):
-    for name in ("SPLIT_BYTES", "SPLIT_STREAM_BYTES", "PIECE_BYTES"):
+    for name in ("SPLIT_BYTES", "SPLIT_STREAM_BYTES", "SPLIT_STRING_BYTES", "PIECE_BYTES"):
         monkeypatch.setattr(values, name, 100)
     many = (
         "RPUSH l {n}; SADD s m{n}; ZADD z {n}.1 m{n}; HSET h f{n} v; APPEND t {n}; XADD x {n}-1 f v"

@@ -235,7 +235,7 @@ def test_a_large_series_moves_and_is_logged_in_pieces(encoding):
     ask(source, "TS.CREATE", "{k}sum")
     replay(source, encode("TS.CREATERULE", "k", "{k}sum", "AGGREGATION", "sum", 1000))
     replay(source, b"".join(encode("TS.ADD", "k", n, n / 7) for n in range(60_000)))
-    ((size, _, *indivisible, _),) = measure_slot(source.keyspace, slot(b"k"))
+    ((size, _, *indivisible, _, _),) = measure_slot(source.keyspace, slot(b"k"))
     assert max(indivisible) < size // 100  # or an automatic resize would give up
     wanted = digests(pair.source)
     pair.begin()

@@ -169,7 +169,7 @@ def test_a_large_set_moves_and_is_logged_in_pieces():
         vector = blob(gaussian(rng, 200))
         query(pair.source.shard, "VADD", "k", "REDUCE", 90, "FP32", vector, n, "NOQUANT", "EF", 9)
     wanted = query(pair.source.shard, "DUMP", "k")
-    ((size, _, *indivisible, _),) = measure_slot(pair.source.shard.keyspace, slot(b"k"))
+    ((size, _, *indivisible, _, _),) = measure_slot(pair.source.shard.keyspace, slot(b"k"))
     assert max(indivisible) < size // 100  # or an automatic resize would give up
     pair.begin()
     pair.copy()

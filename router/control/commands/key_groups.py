@@ -62,12 +62,13 @@ async def shardis_key_groups(
     """
     if active_groups().learned and not acl.shows_key_names(call.caller.get("user")):
         raise CommandError(b"NOPERM learned key groups need permission to SCAN and read all keys")
-    used = supervisor.plan.page.total("used_memory")  # the data files are rarely larger than this
-    directory, needed = Path(config["dir"]), used
+    used = supervisor.plan.page.total("used_memory")
+    plain = supervisor.plan.page.plain_bytes()  # the data files are rarely larger than this
+    directory, needed = Path(config["dir"]), plain
     # Converting the AOFs needs room for both the temporary RDB files and the new base files.
     if config["appendonly"]:
         directory = rewriter.place.path
-        needed = aof_disk_bytes(used, used, config["shards"])
+        needed = aof_disk_bytes(plain, plain, config["shards"])
     try:
         is_regrouping = regrouping.is_active  # read this first, as it may change during the awaits
         status = {

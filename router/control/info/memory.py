@@ -77,6 +77,7 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("mem_in_transit", total(figures.shards, "transit_bytes")),
         ("mem_transit_budget", transit_budget(config.values)),
         ("mem_pubsub", pubsub),
+        *compression(figures, used),
         ("maxmemory_auto", int(is_automatic(config))),
         ("eviction_policy", policy),
         ("cache_databases", " ".join(map(str, cache_databases(config.values)))),
@@ -86,6 +87,18 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("maxmemory_reduced_for", stats.cache_limit.cause),
         ("maxmemory_capacity", maximum if policy == "noeviction" else capacity),
         *pressure(),
+    ]
+
+
+def compression(figures: Figures, used: int) -> Fields:
+    """Return the fields about compress-strings."""
+    stored = total(figures.shards, "compressed_stored_bytes")
+    plain = total(figures.shards, "compressed_plain_bytes")
+    return [
+        ("compressed_strings", total(figures.shards, "compressed_strings")),
+        ("compressed_strings_stored_bytes", stored),
+        ("compressed_strings_plain_bytes", plain),
+        *sized("used_memory_uncompressed", used + max(plain - stored, 0)),
     ]
 
 

@@ -34,6 +34,7 @@ class Resources:
     growth: int  # of the search indexes and databases, with the new count
     memory: int
     free_disk: int
+    saved: int = 0  # by compress-strings, in memory but not in files
 
 
 @dataclass(slots=True)
@@ -52,7 +53,8 @@ def plan_restart(
 
     `unsaved` names the settings that only a restart in place would keep.
     """
-    seconds = resources.used / BYTES_PER_SECOND + resources.keys / KEYS_PER_SECOND
+    plain = resources.used + resources.saved
+    seconds = plain / BYTES_PER_SECOND + resources.keys / KEYS_PER_SECOND
     plan = RestartPlan(math.ceil(START_SECONDS + seconds * (2 if config["appendonly"] else 1)))
     settings = f"'shards {count}'"
     replication = footprint.replication_bytes(config.values)
@@ -64,9 +66,9 @@ def plan_restart(
         plan.steps += steps
         if advised > resources.growth and not is_automatic(config):
             settings += f" and 'maxmemory {advised >> 20}mb'"
-    disk = footprint.snapshot_disk_bytes(resources.used)
+    disk = footprint.snapshot_disk_bytes(plain)
     if config["appendonly"]:
-        disk = footprint.aof_disk_bytes(resources.used, resources.used, count)
+        disk = footprint.aof_disk_bytes(plain, plain, count)
     if (missing := disk - resources.free_disk) > 0:
         plan.refusal = plan.refusal or "not enough disk space"
         plan.steps.append(f"Free {math.ceil(missing / (1 << 20))} MB in {config['dir']}.")

@@ -241,9 +241,11 @@ class Upgrade:
         changes = RuntimeState.capture(config, self._acl)
         unsaved = sorted(changes.directives.keys() - {"shards"})
         unsaved += ["ACL users"] if changes.users else []
-        return plan_restart(
-            config, count, Resources(keys, used, growth, memory_bytes(), disk), obstacle, unsaved
-        )
+        saved = page.compression_saving()
+        if saved and not config["compress-strings"]:  # the restart would load them plain
+            used, saved = used + saved, 0
+        resources = Resources(keys, used, growth, memory_bytes(), disk, saved)
+        return plan_restart(config, count, resources, obstacle, unsaved)
 
     def _require_settled(self) -> None:
         if self.state in ("preparing", "ending"):

@@ -124,6 +124,9 @@ class ShardStats(ProcessStats, total=False):
     cached_bytes: int  # the part of used_memory that may be evicted
     transit_bytes: int  # the part of used_memory for temporary copies and uncommitted changes
     uncounted_bytes: int  # the part of used_memory that is exempt from maxmemory
+    compressed_strings: int
+    compressed_stored_bytes: int  # the part of used_memory for their values
+    compressed_plain_bytes: int  # the sum of their lengths
     startup_memory: int  # used_memory before the first key
     allocator_allocated: int  # all memory allocated by malloc
     allocator_active: int  # malloc's resident memory

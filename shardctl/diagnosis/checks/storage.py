@@ -126,7 +126,8 @@ def _disk_problems(reading: Reading) -> Iterator[Finding]:
         )
     if not (total := reading.count("disk_total_bytes")):
         return
-    free, data = reading.count("disk_free_bytes"), reading.status.used_memory
+    free = reading.count("disk_free_bytes")
+    data = max(reading.status.used_memory, reading.count("used_memory_uncompressed"))
     percent = 100 * (total - free) / total
     if free < data or (percent >= DISK_PERCENT.warning and free < data + DISK_BYTES_AMPLE):
         yield risk(

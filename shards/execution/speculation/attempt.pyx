@@ -23,7 +23,7 @@ from shards.execution.call.serving cimport Serving
 from shards.execution.speculation.writes cimport Writes, splits
 from shards.execution.state.locks cimport MODE_CHANGES, Ticket
 from shards.keyspace.keyspace cimport Entry, Key, store_find
-from shards.keyspace.store cimport store_entry_footprint
+from shards.keyspace.store cimport store_copy_footprint
 from shards.lane.handler cimport key_at
 
 cdef enum:
@@ -167,7 +167,7 @@ cdef bint reach_all(Attempt attempt, const Call *call, bint sends_values) except
         alike = alike and key.slot == call.argv.key.slot
         entry = store_find(runner.shard.store, &key) if sends_values else NULL
         if entry != NULL and parcel_is_large(runner.shard.store, entry):
-            large_bytes += store_entry_footprint(runner.shard.store, entry)
+            large_bytes += store_copy_footprint(runner.shard.store, entry)
     attempt.local = ours or alike
     return attempt.local or large_bytes <= (TEMPORARY_BYTES_MAX if attempt.writes.may_defer else 0)
 

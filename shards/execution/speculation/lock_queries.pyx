@@ -18,7 +18,7 @@ from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket, Want
 from shards.execution.state.waiting cimport ParkedRun, Transaction, headers_of, run_of
 from shards.keyspace.entry cimport entry_encoding, entry_pointer, entry_type
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
-from shards.keyspace.store cimport store_entry_footprint, store_prefetch_all
+from shards.keyspace.store cimport store_copy_footprint, store_prefetch_all
 from shards.types.kinds cimport ENCODING_HT, TYPE_STRING, TypeHooks
 
 cdef enum:
@@ -87,7 +87,7 @@ cdef class LockQueries:
                 value = folded.get(keys[i]) if folded else None
                 if entry == NULL or value is not None:      # a group must be copied whole
                     pass
-                elif i < unread and exceeds(store_entry_footprint(store, entry), UNREAD_BYTES_MAX):
+                elif i < unread and exceeds(store_copy_footprint(store, entry), UNREAD_BYTES_MAX):
                     flags, value = flags & ~IS_LARGE | IS_STUB, b""
                 elif not flags & IS_LARGE and (
                         budget <= 0 or exceeds(out.used - count, COPIED_BYTES_MAX)):

@@ -9,15 +9,15 @@ from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport (
     Entry, entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer,
-    entry_integer, entry_lru, entry_pointer, entry_set_lru, entry_set_pointer, entry_type,
-    entry_value,
+    entry_integer, entry_is_compressed, entry_lru, entry_pointer, entry_set_lru, entry_set_pointer,
+    entry_type, entry_value,
 )
 from shards.keyspace.field_index cimport reindex_fields
 from shards.keyspace.handover cimport FLAG_OFFERED, FLAG_TAKEN
 from shards.keyspace.store cimport (
-    FORM_RAW, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, Database, Key, Store,
-    store_find, store_pool, store_set_blob, store_set_expire, store_set_integer, store_set_string,
-    store_set_value,
+    FORM_PLAIN, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, Database, Key, Store,
+    store_find, store_pool, store_restore_compressed, store_set_blob, store_set_expire,
+    store_set_integer, store_set_string, store_set_value,
 )
 from shards.lane.effects cimport EffectsState
 from shards.memory.allocation cimport pool_alloc, pool_charge, pool_discharge, pool_free
@@ -186,9 +186,11 @@ cdef void reinsert(Store *store, const Key *key, const Saved *saved) noexcept:
     elif encoding == ENCODING_INT:
         entry_integer(entry, &number)
         store_set_integer(store, key, number, expire_ms)
+    elif entry_is_compressed(entry):
+        store_restore_compressed(store, key, entry)
     else:
         store_set_string(store, key, entry_value(entry), entry.value_length, expire_ms,
-                         FORM_TEXT if encoding == ENCODING_EMBSTR else FORM_RAW)
+                         FORM_TEXT if encoding == ENCODING_EMBSTR else FORM_PLAIN)
 
 
 cdef void restore_saved(SavedValues *values, const Key *key, Saved *saved) noexcept:

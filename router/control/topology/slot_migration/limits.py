@@ -202,7 +202,7 @@ class Limits:
         )
         memory, counted = needs.estimate(server, transfers, count, in_transit)
         moved = sum(size.total for _, _, size in transfers)
-        disk, disk_remedy = self._disk_needed(moved, count)
+        disk, disk_remedy = self._disk_needed(sum(size.plain for _, _, size in transfers), count)
         stale = self._rewriter.stale_after(moved) if self._rewriter and moved else 0
         limited = (one.memory["room"] for one in shards.values() if one.memory["maximum"])
         room = max(min(limited, default=NO_LIMIT), 0)
@@ -248,9 +248,9 @@ class Limits:
         """Return the free disk space that a plan needs, and another way to make it fit."""
         config, running, size = self._config, len(self._supervisor.shards), 0
         if config["appendonly"] and (moved or count > running):
-            size = footprint.aof_disk_bytes(self._used, moved, max(count, running))
+            size = footprint.aof_disk_bytes(self._plain, moved, max(count, running))
         if count > running == 1 and config["save"] and config["rdb-merged-copy"]:
-            return size + footprint.snapshot_disk_bytes(self._used), "set rdb-merged-copy no"
+            return size + footprint.snapshot_disk_bytes(self._plain), "set rdb-merged-copy no"
         return size, "run BGREWRITEAOF"
 
     async def _free_disk(self) -> int:
@@ -261,6 +261,11 @@ class Limits:
     def _used(self) -> int:
         page = self._supervisor.plan.page
         return sum(page.shard(shard.index, "used_memory") for shard in self._supervisor.shards)
+
+    @property
+    def _plain(self) -> int:
+        """The size of the data in files, where no string is compressed."""
+        return self._used + self._supervisor.plan.page.compression_saving()
 
     @property
     def _tolerated(self) -> int:
@@ -305,7 +310,7 @@ class Limits:
             if size is EMPTY:
                 sizes.append(size)
                 continue
-            why, left = _obstacle(slot, size, budget, job), left - size.total
+            why, left = _obstacle(slot, size, budget, job), left - size.plain
             if (sizes or job.is_optional) and (why or left < 0):
                 break
             if why:
@@ -329,7 +334,7 @@ class Limits:
 
     async def watch(self, job: Job) -> None:
         """Tell `job` to abort its copy whenever the reserves are running out. Runs forever."""
-        disk_min = footprint.aof_disk_bytes(self._used, 0, 1)
+        disk_min = footprint.aof_disk_bytes(self._plain, 0, 1)
         with contextlib.closing(MemoryAccount(Holder.SLOT_MOVES)) as account:
             while True:
                 await asyncio.sleep(CHECK_SECONDS)

@@ -43,6 +43,12 @@ class SlotSize(NamedTuple):
     element: int = 0  # the largest piece of a collection: a few elements, or a stream's groups
     whole: int = 0  # the largest value that cannot be copied in pieces
     pinned: int = 0
+    saved: int = 0  # by compress-strings
+
+    @property
+    def plain(self) -> int:
+        """The bytes that are copied and logged. On both shards, the keys take only `total`."""
+        return self.total + self.saved
 
     @property
     def piece(self) -> int:
@@ -63,8 +69,8 @@ EMPTY: Final = SlotSize()
 
 
 def combined(sizes: Iterable[SlotSize]) -> SlotSize:
-    total, documents, element, whole, pinned = zip(EMPTY, *filter(any, sizes), strict=True)
-    return SlotSize(sum(total), sum(documents), max(element), max(whole), sum(pinned))
+    total, documents, element, whole, pinned, saved = zip(EMPTY, *filter(any, sizes), strict=True)
+    return SlotSize(sum(total), sum(documents), max(element), max(whole), sum(pinned), sum(saved))
 
 
 class Shard(NamedTuple):

@@ -58,7 +58,7 @@ def test_eviction_pauses_only_on_a_busy_shard(shard, pause, monkeypatch):
     loop, executor = Mock(time=float), shard.shard.executor
     boot = Mock(**{"page.total.return_value": 0})
     executor.runner.memory_limit.configure(1, b"allkeys-lru", 5, 0)
-    Cron(boot, loop, executor, *[MagicMock()] * 7)._keep_memory_limit()
+    Cron(boot, loop, executor, *[MagicMock()] * 8)._keep_memory_limit()
     assert set(delays_until(loop, lambda: not shard.shard.keyspace.total_size)) == {pause}
 
 
