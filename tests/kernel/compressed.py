@@ -1,0 +1,22 @@
+"""In the guest: a full server whose data fits its memory limit only while it is compressed."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+from tests.kernel import scenarios, service
+from tests.kernel.service import MIB, NOISE, OK, call, info
+
+PAGE = NOISE[:10_000] + b"<td>a cell</td>\n" * 2500
+MEGABYTES = 256
+
+
+def run_compressed(scenario: str, *arguments: int) -> None:
+    """Run one of the usual scenarios with pages that compress to a fifth."""
+    service.start(MEGABYTES)
+    assert call("CONFIG", "SET", "compress-strings", "yes") == OK
+    with mock.patch.object(service, "PAGE", PAGE):
+        getattr(scenarios, scenario)(*arguments)
+    memory = info("memory")
+    print({name: value for name, value in memory.items() if "compressed" in name})
+    assert memory["used_memory_uncompressed"] > MEGABYTES * MIB, memory
