@@ -32,6 +32,7 @@ LIMITS: Final = {
     "GET beside a huge value, max s": 0.1,
     "commands beside a slow reader, max s": 1.0,
     "cross-shard command, large/small key": 5.0,
+    "GETBIT on a restored bitmap, compressed/plain": 3.0,
     "lock release, long/short queue": 8.0,
     "O(1) and O(log n) commands over 1 ms": 0.0,
     "command with a huge count, CPU s": 5.0,

@@ -95,6 +95,7 @@ class Dataset:
     - The path or URL of AOF files. These are always loaded up to just before their last flush, and
       `second` must be None.
 
+    `compresses` says that the data is meant for a server with compress-strings.
     The data is also written as an AOF under `directory`. Raises ArchiveError, BackupError, OSError.
     """
 
@@ -104,6 +105,8 @@ class Dataset:
         directory: Path,
         second: int | Mark | None,
         before_flush: bool,
+        *,
+        compresses: bool = False,
     ) -> None:
         log, manifest = directory / AOF_FOLDER, manifests.Manifest(AOF_NAME)
         log.mkdir()
@@ -124,7 +127,8 @@ class Dataset:
                 self.point = rebuild_before_flush(local, base)
             incr.touch()
         manifests.write(log, manifest)
-        self.keyspace, self.context = load([base, incr])
+        self.compresses = compresses
+        self.keyspace, self.context = load([base, incr], compresses=compresses)
         self.keyspace.now_ms = 0  # nothing expires here
         self._drop_staged_keys(incr)
         self.databases = [one for one in range(self.context.databases) if self.keyspace.size(one)]

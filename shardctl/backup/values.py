@@ -37,7 +37,8 @@ SPLIT_STRING_BYTES: Final = 2 << 20
 class Values:
     """Reads the keys of one database of a loaded backup, and builds commands to recreate them."""
 
-    def __init__(self, context: Context, database: int) -> None:
+    def __init__(self, context: Context, database: int, *, compresses: bool = False) -> None:
+        self._compresses = compresses
         self.database, self.keyspace, self._context = database, context.keyspace, context
         self._scratch = Context(Keyspace(1), Settings({}), None, 1)  # type: ignore[arg-type]
         self._scratch.keyspace.now_ms = 0  # nothing expires here
@@ -53,6 +54,12 @@ class Values:
     def size(self, key: bytes) -> int:
         """Return a key's memory without compression."""
         return self.keyspace.copy_bytes(self.database, key)
+
+    def memory(self, key: bytes) -> int:
+        """Return a key's memory on the server, which compresses if the loaded backup does."""
+        if self._compresses:
+            return self.keyspace.memory_usage(self.database, key) or 0
+        return self.size(key)
 
     def deadline_ms(self, key: bytes) -> int:
         """Return a key's expiry in Unix ms, or 0 if it has none."""

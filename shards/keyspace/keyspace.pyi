@@ -1,6 +1,8 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+FORCE_COMPRESSION: str
+
 class Keyspace:
     """The keyspace of one shard. `database` is a logical number everywhere."""
 

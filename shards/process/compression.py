@@ -15,8 +15,8 @@ from shards.memory.compression import load_library, stored_length, trim_buffers
 DIRECTIVE: Final = "compress-strings"
 WRITE_SHARE: Final = 1 / 16
 """Reads leave this share of maxmemory free, so that they never cause a write to be refused."""
-EVICTED_SHARE: Final = 1 / 8
-"""A string that is read in parts may displace this share of the shard's evictable keys."""
+EVICTED_SHARE: Final = 1 / 32
+"""In a full cache, a string that is read in parts may displace this share of the shard's keys."""
 LOAD_CHECK_SECONDS: Final = 0.005
 WARNING_INTERVAL_SECONDS: Final = 600
 SAMPLE_INTERVAL_SECONDS: Final = 10
@@ -58,11 +58,12 @@ class Compression:
     def has_room(self, size: int) -> bool:
         """Whether a read may use `size` more bytes, to keep a string decompressed."""
         evictable = self._limit.cached_bytes * EVICTED_SHARE if self._limit.maximum else 0
-        if size > PRESSURE.room_until(Level.HOLD_BACK if evictable else Level.GIVE_BACK):
+        may_evict = size <= evictable
+        if size > PRESSURE.room_until(Level.HOLD_BACK if may_evict else Level.GIVE_BACK):
             return False
         maximum: int = self._values["maxmemory"]  # also on a replica, which may be promoted
-        free = maximum * (1 if evictable else 1 - WRITE_SHARE) - self._used_bytes()
-        return not maximum or size <= free + evictable
+        limit = maximum + evictable if may_evict else maximum * (1 - WRITE_SHARE)
+        return not maximum or self._used_bytes() + size <= limit
 
     def cron(self) -> None:
         trim_buffers()

@@ -127,6 +127,7 @@ LONG = [
     *files("meta", "launcher"),
     *files("integration", "busy_slots cache_databases cached_pages memory_pressure"),
     *files("integration", "eviction_rule_changes"),
+    *files("integration", "compression"),
     *files("checking", "memory_pressure slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),
@@ -167,6 +168,7 @@ SAMPLES = [
     "sim/test_backpressure.py::test_a_suspended_client_*",
     "integration/test_appendonly.py::test_what_was_answered_is_there_after_a_kill*",
     "integration/test_cluster.py::test_redis_py_*",
+    "integration/test_compression.py::test_info_*",
     *(
         f"integration/test_dashboard.py::test_{name}_*"
         for name in ("without_signing_in", "a_frame_has", "slots_are_moved", "metrics_add_up")
