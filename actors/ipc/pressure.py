@@ -125,7 +125,7 @@ class Pressure:
     def _begin(self, vitals: Vitals, keys: Callable[[], int], cached: Callable[[], int]) -> None:
         self.state = shared_words(sum(isinstance(one, _Word) for one in vars(Pressure).values()))
         self._reports = shared_words(PROCESSES * len(Holder) * _REPORT_FIELDS)
-        self._drops = shared_words(len(Holder))
+        self._drops, self._gaps = shared_words(len(Holder)), shared_words(PROCESSES)
         self._own = 0, 0  # this process's PID and number
         self._vitals, self._key_bytes, self._cached_bytes = vitals, keys, cached
         self._clock = vitals.clock
@@ -179,6 +179,16 @@ class Pressure:
         return room - self.threshold(Level.REFUSE)
 
     @property
+    def returning_bytes(self) -> int:
+        """The part of the shards' gaps that counts as room. None at REFUSE: some never return."""
+        gaps = sum(self._gaps[process] for process in self._vitals.running())
+        return gaps // 4 if self.level < Level.REFUSE else 0
+
+    def report_gaps(self, size: int) -> None:
+        if (process := self._own_process()) is not None:
+            self._gaps[process] = max(size, 0)
+
+    @property
     def is_cache_shrinking(self) -> bool:
         """Whether the cache has just begun to make room, so that waiting for memory can help."""
         return self._clock() < self._shrunk_ms + EVICTION_MS
@@ -186,7 +196,8 @@ class Pressure:
     def expect_eviction(self) -> None:
         """Note that room is needed now. Waiting helps if the cache is tight, or eviction lags."""
         excess = min(self._key_bytes() - self._maxmemory, self._cached_bytes())
-        if self.cache_limit or (self._maxmemory and excess >= self.unit_bytes):
+        is_tight = self.cache_limit or (self.reserved_bytes and self._cached_bytes())
+        if is_tight or (self._maxmemory and excess >= self.unit_bytes):
             self._shrunk_ms = self._clock()
 
     @property

@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from actors.system.process_stats import is_memory_measurable
+
 ROOT: Final = Path("/sys/fs/cgroup")
 MEMBERSHIP: Final = Path("/proc/self/cgroup")
 """The file that lists the cgroups of this process."""
@@ -35,6 +37,10 @@ class StatedLimit:
 
     size: int = 0
     usage: Callable[[], int] = int  # the whole server's resident memory, without file pages
+
+    @property
+    def is_unenforced(self) -> bool:
+        return bool(self.size) and not is_memory_measurable()
 
 
 STATED: Final = StatedLimit()
@@ -72,11 +78,11 @@ def read_kernel_memory(
     root: Path = ROOT, membership: Path = MEMBERSHIP, meminfo: Path = MEMINFO
 ) -> Reading:
     """Read the machine and the cgroups, without `memory-limit`."""
-    text, installed = _read(meminfo), _installed_bytes()
-    total = _figure(text, "MemTotal:", installed >> 10) << 10
+    text = _read(meminfo)
+    total = _figure(text, "MemTotal:", _installed_bytes() >> 10) << 10
     free = _figure(text, "MemAvailable:", UNLIMITED_BYTES >> 10) << 10
-    # LXC, as in Proxmox, shows a container's limit only as a smaller MemTotal.
-    reading = Reading(total, free, free if total < installed else UNLIMITED_BYTES)
+    # LXC shows its limit as MemTotal. That is only for sizing: it may have swap and other services.
+    reading = Reading(total, free, UNLIMITED_BYTES)
     for limit, used in _memory_limits(root, membership):
         reading = reading.within(limit, used)
     return reading

@@ -68,17 +68,41 @@ def upgrade_bytes(used: int, shards: int) -> int:
 
 
 def advised_maxmemory(available: int, workers: int, shards: int, replication: int = 0) -> int:
-    """Return the highest safe `maxmemory` in whole MiB, given `available` bytes. It can be 0."""
-    room = max(available - overhead_bytes(workers, shards, replication), 0)
-    return int(room * DATA_SHARE_MAX) >> 20 << 20
+    """Return the highest safe `maxmemory` for data that must stay, in whole MiB. It can be 0."""
+    return _data_share(available - overhead_bytes(workers, shards, replication))
 
 
-def maxmemory_advice(available: int, workers: int, shards: int, replication: int = 0) -> str:
-    if advised := advised_maxmemory(available, workers, shards, replication):
+def is_plain_cache(settings: Mapping[str, Any]) -> bool:
+    """Return whether any key may go when memory is short. A group's member may be a replica."""
+    is_protected = settings.get("memory-protection") not in (False, "no")
+    evicts_all = settings.get("maxmemory-policy", "").startswith("allkeys")
+    return evicts_all and is_protected and not settings.get("sentinel-group")
+
+
+def advised_for(available: int, settings: Mapping[str, Any]) -> int:
+    """Return the advice for these settings. A plain cache needs no reserves, as it can shrink."""
+    workers, shards, replication = _counts(settings)
+    if not is_plain_cache(settings):
+        return advised_maxmemory(available, workers, shards, replication)
+    dashboard = DASHBOARD_BYTES * bool(int(settings.get("dashboard-port", 0)))
+    return _data_share(available - process_bytes(workers + shards) - dashboard - replication)
+
+
+def maxmemory_advice(available: int, settings: Mapping[str, Any]) -> str:
+    if advised := advised_for(available, settings):
         return f"Set maxmemory to at most {advised >> 20}mb."
+    workers, shards, replication = _counts(settings)
     fewer = ", or use fewer io-workers and shards" * (workers + shards > 2)
     needed = overhead_bytes(workers, shards, replication) >> 20
     return f"Provide more memory{fewer}: the server can need {needed} MB beside its data."
+
+
+def _counts(settings: Mapping[str, Any]) -> tuple[int, int, int]:
+    return settings["io-workers"], settings["shards"], replication_bytes(settings)
+
+
+def _data_share(room: int) -> int:
+    return int(max(room, 0) * DATA_SHARE_MAX) >> 20 << 20
 
 
 def aof_disk_bytes(data: int, moved: int, shards: int) -> int:

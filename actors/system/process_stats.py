@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import resource
 from typing import Final, TypedDict
@@ -47,6 +48,12 @@ def resident_bytes(pid: int) -> int:
 def unreclaimable_bytes(pid: int) -> int:
     """Return a process's RSS without file pages, or 0 if it has exited."""
     return sum(_sizes(f"/proc/{pid}/status", b"RssAnon:", b"RssShmem:"))
+
+
+@functools.cache
+def is_memory_measurable() -> bool:
+    """Return whether `unreclaimable_bytes` works. gVisor lacks its fields, and inflates the RSS."""
+    return unreclaimable_bytes(os.getpid()) > 0
 
 
 def shared_excess_bytes(pid: int) -> tuple[int, int]:

@@ -28,6 +28,14 @@ def eviction_policy(values: Mapping[str, Any]) -> str:
     return caches.partition(" ")[0] or str(values["maxmemory-policy"])
 
 
+def shrinkable_bytes(keys: int, evictable: int, has_cache_databases: bool) -> int:
+    """Return how much of the keys' memory a shortage may evict before they reach `maxmemory`.
+
+    Only a cache shrinks. If a minority of the data has a TTL, that is more likely to be sessions.
+    """
+    return evictable if has_cache_databases or 2 * evictable > keys else 0
+
+
 def cache_databases(values: Mapping[str, Any]) -> list[int]:
     """Return the only databases that keys are evicted from, or [] if there is no such list."""
     return [int(word) for word in values.get("cache-databases", "").split()[1:]]

@@ -14,12 +14,7 @@ from typing import Any, Final
 
 from actors.system.container import memory_bytes, throttled_share
 from actors.system.descriptors import needed_descriptors
-from actors.system.footprint import (
-    DATA_SHARE_MAX,
-    advised_maxmemory,
-    maxmemory_advice,
-    replication_bytes,
-)
+from actors.system.footprint import DATA_SHARE_MAX, advised_for, maxmemory_advice
 
 GOOD_CLOCKS: Final = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page")
 HUGE_PAGES: Final = "sys/kernel/mm/transparent_hugepage/enabled"
@@ -184,15 +179,14 @@ def memory(machine: Machine, settings: Settings) -> str | None:
     available = min(available, settings.get("memory-limit") or available)
     installed = (machine.number("proc/meminfo", "MemTotal") or 0) * 1024
     wanted = settings["maxmemory"]
-    counts = settings["io-workers"], settings["shards"], replication_bytes(settings)
-    advice = maxmemory_advice(available, *counts)
-    if wanted > advised_maxmemory(available, *counts):
+    advised, advice = advised_for(available, settings), maxmemory_advice(available, settings)
+    if wanted > advised:
         return (
             f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so memory "
             f"may run out before the limit is reached. {advice}"
         )
     if not wanted and settings.get("maxmemory-auto"):
-        return "" if advised_maxmemory(available, *counts) else f"maxmemory-auto fails. {advice}"
+        return "" if advised else f"maxmemory-auto fails. {advice}"
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (
             "maxmemory is not set, so no key is evicted, and writes fail when the memory limit of "

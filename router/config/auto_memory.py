@@ -6,7 +6,14 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from actors.system.footprint import advised_maxmemory, overhead_bytes, replication_bytes
+from actors.system.container import memory_bytes
+from actors.system.footprint import (
+    advised_for,
+    advised_maxmemory,
+    is_plain_cache,
+    overhead_bytes,
+    replication_bytes,
+)
 from router.config.sizing import affordable_cpus, default_shards, memory_to_afford
 from router.config.values import Config
 
@@ -29,15 +36,18 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
 
     With `may_split`, it leaves room for all the shards that `shards auto` may choose, so that a
     split evicts nothing. But a higher limit never gives less: where it first affords another shard,
-    the advice stays level until there is room for that shard too.
+    the advice stays level until there is room for that shard too. A plain cache needs none.
     """
     # A replica evicts nothing, so its value must be the one that applies once it is promoted.
-    workers, replication = values["io-workers"], replication_bytes({**values, "replicaof": None})
+    values = {**values, "replicaof": None}
+    workers, replication = values["io-workers"], replication_bytes(values)
     advice, most = 0, affordable_cpus(limit) if may_split else 1
     for cpus in range(1, most + 1):
         memory = limit if cpus == most else min(memory_to_afford(cpus + 1), limit)
         counts = workers, max(values["shards"], default_shards(cpus=cpus)), replication
         advice = max(advice, advised_maxmemory(memory, *counts))
+    if is_plain_cache(values):
+        advice = advised_for(limit, values)
     if not advice:
         raise TooLittleMemory(
             f"maxmemory-auto leaves no room for data in {limit >> 20} MB, because the server can "
@@ -45,6 +55,22 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
             "io-workers and shards or a smaller repl-backlog-size, or set maxmemory yourself"
         )
     return advice
+
+
+def lent_bytes(config: Config, used: int) -> int:
+    """Return how much of its `used` bytes a plain cache gives back for a resize or an upgrade.
+
+    Its advice includes the room that other servers keep free for those. A `maxmemory` above the
+    advice does not count, since such a cache has to shrink even without them.
+    """
+    if not is_plain_cache(values := config.values) or values["replicaof"]:
+        return 0
+    limit, maxmemory = memory_bytes(), values["maxmemory"]
+    if maxmemory > advised_for(limit, {**values, "io-workers": 1, "shards": 1}):
+        return 0
+    counts = values["io-workers"], max(values["shards"], default_shards())
+    kept = advised_maxmemory(limit, *counts, replication_bytes(values))
+    return int(min(max(maxmemory - kept, 0), used))
 
 
 def log_automatic_maxmemory(size: int, limit: int, *, is_limited: bool) -> None:

@@ -253,8 +253,8 @@ class Configurator:
         # `appendonly` decides which files a restarting shard loads.
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
         changes = self.config.prepare(pairs, local, is_loading, inherited=inherited)
-        auto, maxmemory = self.reshaper.active, self.config["maxmemory"]
-        check_worker_count(self.supervisor, changes, in_exec, auto=auto, maxmemory=maxmemory)
+        auto = self.reshaper.active
+        check_worker_count(self.supervisor, changes, in_exec, auto=auto, config=self.config)
         self.resizer.check(changes, in_exec)
         self.auto_maxmemory.check(changes)
         for name in changes.keys() & {"sentinel-addresses", "sentinel-servers"}:

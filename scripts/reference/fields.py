@@ -28,9 +28,13 @@ ALWAYS = {
         "maxmemory_capacity": "The estimated size from which the cache would have to run smaller.",
         "mem_free": "How much more the server can use, in its container or machine.",
         "mem_pressure_level": "The [step](memory.md#when-memory-runs-out) in force: 0 to 4.",
-        "mem_pressure": "Its name: `ample`, `give_back`, `hold_back`, `refuse` or `drop`.",
+        "mem_pressure": (
+            "Its name: `ample`, `give_back`, `hold_back`, `refuse` or `drop`. It is `unknown` "
+            "instead of `ample` if `memory-limit` cannot be enforced."
+        ),
         "mem_refusing_writes": "1 while commands get `-OOM` because the container is nearly full.",
         "mem_keys_exceed_limit": "1 if eviction cannot bring the server within `memory-limit`.",
+        "mem_limit_unenforced": "1 if the kernel hides the usage that `memory-limit` applies to.",
         "mem_held_clients": (
             "Clients' buffers of 32 KiB or more, unanswered requests and `MONITOR` lines. Clients "
             "with `CLIENT NO-EVICT on` are left out."

@@ -1,15 +1,17 @@
 """Measures and limits a socket's buffers, for which the kernel charges the container.
 
-Errors are ignored: the limits do not apply to Unix sockets, and old kernels lack some options.
+Errors are ignored, because old kernels lack some options.
 """
 
 cdef extern from *:
     """
+    #include <errno.h>
     #include <linux/sock_diag.h>
     #include <netinet/in.h>
     #include <netinet/tcp.h>
     #include <stdint.h>
     #include <sys/socket.h>
+    #include <unistd.h>
 
     #ifndef SO_BUF_LOCK
     #define SO_BUF_LOCK 72      /* since Linux 5.15 */
@@ -19,10 +21,27 @@ cdef extern from *:
         uint32_t figures[SK_MEMINFO_VARS] = {0};
         socklen_t size = sizeof figures;
         getsockopt(fd, SOL_SOCKET, SO_MEMINFO, figures, &size);
-        return (size_t)figures[SK_MEMINFO_RMEM_ALLOC] + figures[SK_MEMINFO_WMEM_QUEUED];
+        /* TCP's output is in the first, and a Unix socket's in the second. */
+        uint32_t queued = figures[SK_MEMINFO_WMEM_QUEUED], sent = figures[SK_MEMINFO_WMEM_ALLOC];
+        return (size_t)figures[SK_MEMINFO_RMEM_ALLOC] + (queued ? queued : sent);
+    }
+    static inline int shardis_default_unix_buffer(void) {
+        static int size;
+        socklen_t length = sizeof size;
+        int fd = size ? -1 : socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        if (fd >= 0) {
+            getsockopt(fd, SOL_SOCKET, SO_SNDBUF, &size, &length);
+            close(fd);
+        }
+        return size;
     }
     static inline void shardis_limit_unsent(int fd, int size) {
-        setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &size, sizeof size);
+        int is_unix = setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &size, sizeof size) != 0
+            && errno == EOPNOTSUPP;
+        if (is_unix && shardis_default_unix_buffer()) {
+            size = (size ? size : shardis_default_unix_buffer()) / 2;   /* the kernel doubles it */
+            setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &size, sizeof size);
+        }
     }
     static inline void shardis_limit_received(int fd, size_t most) {
         int size = 0;

@@ -8,8 +8,9 @@ Step 2 looks at the growth since the last sweep, because some slack can never be
 the interpreter's memory and partly used pages.
 
 While memory is short (actors/ipc/pressure), these steps follow each other without their usual
-delays, and take the whole background budget. A tight cache is short for good, so that ends when it
-returns little, and begins again when the keys shrink or the shortage deepens.
+delays, and take the whole background budget. Each pass then has its own sweep, because a cache
+evicts until pages return. A tight cache is short for good, so the hurry ends when it returns
+little, and begins again when the keys shrink or the shortage deepens.
 """
 
 from __future__ import annotations
@@ -81,6 +82,7 @@ class Reclaimer:
 
     def hurry(self) -> None:
         """Check now if memory is short, unless the work has already begun."""
+        PRESSURE.report_gaps(self._slack() - self.initial if PRESSURE.cache_limit else 0)
         if self._timer is not None and self._is_urgent:
             self._timer.cancel()
             self.check()
@@ -134,6 +136,8 @@ class Reclaimer:
             if is_done or (number > PASSES_MIN and defrag.wasted > wasted * (1 - PROGRESS_MIN)):
                 break
             wasted = defrag.wasted
+            if self._is_urgent:
+                yield from iter(HeapSweep().step, False)
         self.defrag_began, self.defrag_seconds = started, self.pace.cpu_seconds - cpu_before
         # Writes may have opened gaps as fast as the passes closed them.
         was_busy = keyspace.changes - changes > keyspace.total_size * WASTE_SHARE_MIN

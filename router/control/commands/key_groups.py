@@ -28,6 +28,7 @@ from protocol.settings.words import bytes_of, text_of
 from protocol.slots import active_groups
 from router.acl.users import Acl
 from router.config import Config, ConfigError, ValueRefused
+from router.config.auto_memory import lent_bytes
 from router.config.key_groups import (
     DIRECTIVE,
     IN_CLUSTER_MODE,
@@ -77,7 +78,7 @@ async def shardis_key_groups(
             "bytes_needed": needed,
             "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
             "memory_needed": upgrade_bytes(used, len(supervisor.shards)),
-            "memory_free": max(spare_memory(), 0),
+            "memory_free": max(spare_memory() + lent_bytes(config, used), 0),
             "can_restart": not _is_container_command() and "-" not in sys.argv,
             "learned": KeyGroups.of(active_groups().learned).encode(),
             "can_regroup": len(supervisor.shards) == 1,

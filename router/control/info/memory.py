@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actors.ipc.pressure import PRESSURE, Holder, Level
-from actors.system.container import memory_bytes
+from actors.system.container import STATED, memory_bytes
 from actors.system.process_stats import own_process_stats
 from protocol.settings.eviction import cache_databases, eviction_policy
 from protocol.settings.transit import transit_budget
@@ -96,9 +96,10 @@ def pressure() -> Fields:
     return [
         ("mem_free", max(PRESSURE.free_bytes, 0)),
         ("mem_pressure_level", int(level)),
-        ("mem_pressure", level.name.lower()),
+        ("mem_pressure", "unknown" if STATED.is_unenforced and not level else level.name.lower()),
         ("mem_refusing_writes", PRESSURE.is_refusing),
         ("mem_keys_exceed_limit", PRESSURE.ignores_stated_limit),
+        ("mem_limit_unenforced", int(STATED.is_unenforced)),
         *((f"mem_held_{one.name.lower()}", PRESSURE.held_bytes(one)) for one in Holder),
         *((f"mem_drops_{one.name.lower()}", PRESSURE.drops(one)) for one in Holder),
     ]

@@ -55,10 +55,7 @@ def plan_restart(
     seconds = resources.used / BYTES_PER_SECOND + resources.keys / KEYS_PER_SECOND
     plan = RestartPlan(math.ceil(START_SECONDS + seconds * (2 if config["appendonly"] else 1)))
     settings = f"'shards {count}'"
-    replication = footprint.replication_bytes(config.values)
-    advised = footprint.advised_maxmemory(
-        resources.memory, config["io-workers"], count, replication
-    )
+    advised = footprint.advised_for(resources.memory, {**config.values, "shards": count})
     if count > config["shards"] and (steps := _make_room(config, resources, advised)):
         plan.refusal = f"{count} shards leave room for {advised >> 20} MB of data"
         plan.steps += steps

@@ -36,7 +36,7 @@ from actors.ipc.listening import LISTENERS_MAX, Listener
 from actors.system.container import memory_bytes, spare_memory
 from actors.system.disk_queue import DATA_DISK
 from actors.system.disk_space import free_bytes
-from actors.system.footprint import upgrade_bytes
+from actors.system.footprint import ROUTER_BYTES, upgrade_bytes
 from actors.system.memory_file import memory_file
 from protocol.settings.cluster_mode import has_shard_ports
 from protocol.version import SHARDIS_VERSION
@@ -44,6 +44,7 @@ from router.acl.users import Acl
 from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
+from router.config.auto_memory import lent_bytes
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
@@ -70,6 +71,7 @@ from router.control.lifecycle.upgrade_new import (
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.process.container import waiting_init
 from router.control.process.supervision import Supervision
+from router.control.stats.cache_limit import reserved
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
 
@@ -265,7 +267,8 @@ class Upgrade:
         if "-" in sys.argv:
             raise UpgradeError("can't upgrade a server that read its configuration from stdin")
         used = self._supervisor.plan.page.total("used_memory")
-        if (needed := upgrade_bytes(used, len(self._supervisor.shards))) > spare_memory():
+        needed = upgrade_bytes(used, len(self._supervisor.shards))
+        if needed > spare_memory() + lent_bytes(self._config, used):
             raise UpgradeError(
                 f"an upgrade needs {needed >> 20} MB of free memory; restart the server instead"
             )
@@ -285,7 +288,9 @@ class Upgrade:
                 if shards:
                     loaded = as_text("shards", self._config.loaded["shards"])
                     state.directives["shards"] = loaded, str(shards)
-                successor = await self._prepared(state)
+                lent = lent_bytes(self._config, self._supervisor.plan.page.total("used_memory"))
+                async with reserved(min(lent, ROUTER_BYTES)):
+                    successor = await self._prepared(state)
                 self.state = "ending"
                 await self._close_primary_port()  # clients can use the group's other servers
                 await self._end_clients(grace_seconds)

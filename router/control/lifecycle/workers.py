@@ -11,7 +11,8 @@ from typing import Any, Final
 from actors.system.container import spare_memory
 from actors.system.footprint import PROCESS_BYTES, room_to_grow
 from router.common.log import logger
-from router.config import set_failed
+from router.config import Config, set_failed
+from router.config.auto_memory import lent_bytes
 from router.config.sizing import default_workers
 from router.control.supervisor.supervisor import StartError, Supervisor
 
@@ -20,7 +21,7 @@ LEAVE_SECONDS_MAX: Final = 60.0
 
 
 def check_worker_count(
-    supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool, maxmemory: int
+    supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool, config: Config
 ) -> None:
     """Validate the io-workers value in `changes`, and replace 0 with the default count.
 
@@ -36,8 +37,9 @@ def check_worker_count(
     needed = (changes["io-workers"] - len(supervisor.workers)) * PROCESS_BYTES
     if needed <= 0:
         return
-    unused = changes.get("maxmemory", maxmemory) - supervisor.plan.page.total("used_memory")
-    spare = spare_memory()
+    used = supervisor.plan.page.total("used_memory")
+    unused = changes.get("maxmemory", config["maxmemory"]) - used
+    spare = spare_memory() + lent_bytes(config, used)
     if needed + (room := room_to_grow(unused, spare, needed)) > spare:
         beside = f", beside {room >> 20} MB for the data to reach maxmemory" * bool(room)
         raise set_failed(

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from actors.ipc.pressure import CACHE_UNIT_BYTES_MIN, PRESSURE, STEP_BYTES, Holder, Level, threshold
-from actors.system.footprint import advised_maxmemory, process_bytes
+from actors.system.footprint import advised_for, advised_maxmemory, process_bytes
 from protocol.settings.eviction import CACHE_CAUSES
 from router.config import Config
 
@@ -46,7 +46,8 @@ class CacheLimit:
         own = (one for one in Holder if one.name.lower() in CACHE_CAUSES)
         if PRESSURE.held_bytes(holder := max(own, key=PRESSURE.held_bytes)) >= PRESSURE.unit_bytes:
             return holder.name.lower()
-        return "maxmemory" if self._config["maxmemory"] > self._advice else "overhead"
+        advice = advised_for(PRESSURE.limit_bytes, {**self._config.values, "repl-backlog-size": 0})
+        return "maxmemory" if self._config["maxmemory"] > advice else "overhead"
 
     @property
     def _advice(self) -> int:
@@ -92,8 +93,9 @@ class CacheLimit:
         size = maximum = min(config["maxmemory"], PRESSURE.limit_bytes)
         if cached and PRESSURE.is_enforced and not config["replicaof"]:
             spare, before = PRESSURE.spare_bytes, min(max(self.size or maximum, restored), maximum)
+            room = spare + PRESSURE.returning_bytes
             size = max(
-                next_limit(min(before, most), most, keys, keys - cached, spare, unit, units * unit)
+                next_limit(min(before, most), most, keys, keys - cached, room, unit, units * unit)
                 for most, units in self._bands
             )
             if PRESSURE.held_bytes(Holder.SNAPSHOTS) >= STEP_BYTES // 2:

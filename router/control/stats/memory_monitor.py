@@ -16,6 +16,7 @@ from actors.ipc.vitals import ROUTER, shared_words
 from actors.system.container import STATED
 from actors.system.footprint import DASHBOARD_BYTES
 from actors.system.ticks import IDLE_SECONDS, next_tick
+from protocol.settings.eviction import shrinkable_bytes
 from router.config import Config
 from router.control.stats.cache_limit import CALM_SECONDS
 from router.control.stats.server_stats import ServerStats
@@ -28,6 +29,14 @@ REMEDIES: Final = {
     Level.REFUSE: "dropping slow clients and copies, or refusing writes if nothing can be evicted",
     Level.DROP: "refusing writes, and dropping the largest clients, copies, scripts and builds",
 }
+EXCEEDED: Final = (
+    "The processes and the keys that cannot be evicted take more than memory-limit, so the server "
+    "cannot stay within it. Raise it, or delete keys."
+)
+UNMEASURED: Final = (
+    "memory-limit is used for sizing, but cannot be enforced, because this kernel does not report "
+    "the memory of processes (as under gVisor). Set maxmemory and maxmemory-clients."
+)
 
 logger = logging.getLogger("shardis")
 
@@ -41,7 +50,8 @@ class MemoryMonitor:
         self._index_bytes = 0  # what the abandoned index builds need; 0 if there are none
         self._retried_bytes = 0  # the same for their last attempt
         self._key_bytes = partial(plan.page.total, "limited_memory")
-        self._cached_bytes = partial(plan.eviction_board.evictable_bytes, plan.page)
+        self._evictable_bytes = partial(plan.eviction_board.evictable_bytes, plan.page)
+        self._has_caches = shared_words(1)  # whether `cache-databases` is set
         self._unlisted = shared_words(1)  # the memory of the dashboard, which has no vitals
         self._logged = Level.AMPLE
         self._short_at = self._ignored_at = -CALM_SECONDS
@@ -55,7 +65,12 @@ class MemoryMonitor:
         """Pass the current configuration on to all processes."""
         config = self._config
         self._unlisted[0] = DASHBOARD_BYTES * bool(config["dashboard-port"])
+        self._has_caches[0] = bool(config["cache-databases"])
         PRESSURE.configure(config["maxmemory"], is_enforced=config["memory-protection"])
+
+    def _cached_bytes(self) -> int:
+        evictable = self._evictable_bytes()
+        return shrinkable_bytes(self._key_bytes(), evictable, bool(self._has_caches[0]))
 
     async def run(self) -> None:
         keys = 0
@@ -83,12 +98,9 @@ class MemoryMonitor:
             self._supervisor.notify(ready, {"op": "resume-indexes"})
 
     def _log(self, peak: Level, now: float) -> None:
-        if PRESSURE.ignores_stated_limit:
+        if PRESSURE.ignores_stated_limit or STATED.is_unenforced:
             if now - self._ignored_at >= CALM_SECONDS:
-                logger.warning(
-                    "The processes and the keys that cannot be evicted take more than "
-                    "memory-limit, so the server cannot stay within it. Raise it, or delete keys."
-                )
+                logger.warning(UNMEASURED if STATED.is_unenforced else EXCEEDED)
             self._ignored_at = now
         if peak:
             self._short_at = now

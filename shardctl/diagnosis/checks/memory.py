@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
-from actors.system.footprint import advised_maxmemory, maxmemory_advice, replication_bytes
+from actors.system.footprint import advised_for, maxmemory_advice
 from shardctl.common.render import human, number
 from shardctl.common.status import parse_keyspace
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
@@ -141,13 +141,18 @@ def buffers(reading: Reading) -> Iterator[Finding]:
         )
 
 
-def _processes(reading: Reading) -> tuple[int, int, int]:
-    """Return the numbers of workers and shards, and the bytes of replication, for the advice."""
+def _sizing(reading: Reading) -> dict[str, Any]:
+    """Return the settings that the advice depends on. Most are in INFO, as CONFIG may be denied."""
     status = reading.status
-    backlog = {"repl-backlog-size": reading.count("repl_backlog_size")}
-    has_peers = status.replication.link or "sentinel_state" in reading.info
-    replication = replication_bytes({**backlog, "replicaof": has_peers})
-    return len(status.workers), len(status.shards), replication
+    return {
+        **reading.settings,
+        "io-workers": len(status.workers),
+        "shards": len(status.shards),
+        "maxmemory-policy": reading.info.get("maxmemory_policy", ""),
+        "repl-backlog-size": reading.count("repl_backlog_size"),
+        "replicaof": status.replication.link,
+        "sentinel-group": "sentinel_state" in reading.info,
+    }
 
 
 def _when_full(reading: Reading) -> str:
@@ -163,10 +168,10 @@ def _when_full(reading: Reading) -> str:
 def machine(reading: Reading) -> Iterator[Finding]:
     """RSS as a percentage of system memory. With the advised `maxmemory`, only from 90"""
     percent = reading.percent("used_memory_rss", "total_system_memory")
-    if percent < RESIDENT_PERCENT.warning:
+    if percent < RESIDENT_PERCENT.warning or reading.count("mem_limit_unenforced"):
         return
     resident, largest = reading.count("used_memory_rss"), max(HOLDERS, key=reading.count)
-    advised = advised_maxmemory(reading.count("total_system_memory"), *_processes(reading))
+    advised = advised_for(reading.count("total_system_memory"), _sizing(reading))
     status = reading.status
     is_bounded = 0 < status.maxmemory <= advised and status.used_memory * NEARLY_FULL <= advised
     if largest == "used_memory" and is_bounded and percent < RESIDENT_PERCENT.critical:
@@ -186,10 +191,9 @@ def machine(reading: Reading) -> Iterator[Finding]:
 def unlimited(reading: Reading) -> Iterator[Finding]:
     """The dataset is large for its machine, and `maxmemory` is not set"""
     used, limit = reading.status.used_memory, reading.status.maxmemory
-    there, counts = reading.count("total_system_memory"), _processes(reading)
-    if there and not limit and used > advised_maxmemory(there, *counts) / 2:
-        advised = advised_maxmemory(there, *counts)
-        remedy = maxmemory_advice(there, *counts)
+    there, settings = reading.count("total_system_memory"), _sizing(reading)
+    if there and not limit and used > (advised := advised_for(there, settings)) / 2:
+        remedy = maxmemory_advice(there, settings)
         if advised and (fixed := _unevictable(reading)[0]) > advised * NEARLY_FULL:
             remedy = (
                 f"Provide more memory or delete keys first: only {human(advised)} of maxmemory "

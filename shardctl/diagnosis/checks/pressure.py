@@ -45,6 +45,12 @@ HELD_SHARE_MIN: Final = 0.1
 def pressure(reading: Reading) -> Iterator[Finding]:
     """The step of memory pressure, from 1 to 4; or the cache shrank, or something was dropped"""
     total, step = reading.count("total_system_memory"), reading.count("mem_pressure_level")
+    if reading.count("mem_limit_unenforced"):
+        yield risk(
+            f"memory-limit ({human(total)}) is used for sizing, but cannot be enforced, because "
+            "the kernel does not report the memory of processes (as under gVisor).",
+            "Set maxmemory and maxmemory-clients. Otherwise the kernel may kill the server.",
+        )
     if reading.count("mem_keys_exceed_limit"):
         effect = "writes get OOM" if reading.count("mem_refusing_writes") else "it is not enforced"
         yield risk(

@@ -28,7 +28,7 @@ from actors.system.disk_queue import DATA_DISK
 from actors.system.disk_space import free_bytes
 from protocol.knobs import knob
 from router.config import Config
-from router.config.auto_memory import is_automatic
+from router.config.auto_memory import is_automatic, lent_bytes
 from router.control.durability.aof.location import AofLocation
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Scheduler
@@ -193,7 +193,8 @@ class Limits:
         job: Job | None = None,
     ) -> Verdict:
         """Compare the needs of a plan, or of one batch of `job`, with what is available."""
-        running, spare = len(self._supervisor.shards), spare_memory()
+        running = len(self._supervisor.shards)
+        spare = spare_memory() + lent_bytes(self._config, self._used)
         stubborn = sum(one.stubborn for one in self._vacated.values())
         earlier = min(job.pinned, stubborn) if job else 0
         returning = sum(one.holes for one in self._vacated.values()) - stubborn if job else 0
@@ -231,9 +232,8 @@ class Limits:
                 "shard in between"
             )
         restart = f"save and restart the server with 'shards {count}'"
-        processes = len(self._supervisor.workers), count
-        replication = footprint.replication_bytes(self._config.values)
-        advised = footprint.advised_maxmemory(memory_bytes(), *processes, replication)
+        counts = {"io-workers": len(self._supervisor.workers), "shards": count}
+        advised = footprint.advised_for(memory_bytes(), {**self._config.values, **counts})
         if count < running or self._used + growth <= (maxmemory or advised) <= advised:
             return f", lower maxmemory, or {restart}"
         if advised <= growth:
