@@ -2,8 +2,8 @@
 
     python -m bench.capacity FOLDER [--limits 512,256] [--rounds 3] [--publish]
 
-FOLDER holds HTML pages; bench/capacity_values.py names the sources of all values. Redis 8 gets three
-quarters of the limit as maxmemory, and shardis gets memory-limit and maxmemory-auto. Each server is
+FOLDER holds HTML pages; bench/capacity_values.py names the sources of all values. Redis 8 gets
+three quarters of the limit as maxmemory, and shardis gets memory-limit and maxmemory-auto. Each is
 filled until it has evicted a fifth of what was written. Then the servers take turns in rounds of
 unpipelined SETs and GETs from 16 clients. The run fails on a refused write or a wrong value.
 """

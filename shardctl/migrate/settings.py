@@ -14,6 +14,7 @@ from shardctl.migrate import module_settings
 from shardctl.migrate.group import has_sentinels
 from shardctl.migrate.servers import Server
 
+COMPRESSION: Final = "compress-strings"
 EVENTS: Final = "notify-keyspace-events"
 NAMES: Final = ("appendonly", "maxmemory", "maxmemory-policy", EVENTS)
 
@@ -43,6 +44,10 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
         theirs["cache-databases"] = f"{source['eviction_policy']} {caches}" if caches else ""
         if "1" in (source.get("maxmemory_auto"), memory["maxmemory_auto"]):
             theirs.pop("maxmemory", None)  # a number would override the container's limit
+    if "compressed_strings" in source and "compressed_strings" in memory:
+        ours |= target.settings(COMPRESSION)
+        if pair := sources[0].optional("CONFIG", "GET", COMPRESSION):
+            theirs[COMPRESSION] = pair[-1]
     if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
         theirs.pop(EVENTS, None)
     found = {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}

@@ -125,6 +125,9 @@ def test_a_split_with_the_directive_off_keeps_the_strings_compressed(own_server)
     assert shardctl(server, "shards", "add", 2).returncode == 0
     assert_fits(server, digest)
     assert "after a restart, or on a new replica, the data needs" in server.log(200)
+    refused = shardctl(server, "upgrade")
+    assert refused.returncode
+    assert CAUSE in refused.stderr
 
 
 def test_a_full_server_is_backed_up_restored_and_undone(own_server, tmp_path):

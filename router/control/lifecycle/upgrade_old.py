@@ -274,6 +274,15 @@ class Upgrade:
             raise UpgradeError(
                 f"an upgrade needs {needed >> 20} MB of free memory; restart the server instead"
             )
+        saved = self._supervisor.plan.page.compression_saving()
+        if saved and not self._config["compress-strings"] and not self._has_room(used, saved):
+            raise UpgradeError(
+                f"compress-strings is off, so the data would grow by {saved >> 20} MB when it is "
+                "loaded, and no longer fit; set compress-strings yes, or raise the limits"
+            )
+
+    def _has_room(self, used: int, growth: int) -> bool:
+        return growth <= spare_memory() and not 0 < self._config["maxmemory"] < used + growth
 
     async def _run(self, grace_seconds: float, shards: int = 0) -> None:
         successor: Successor | None = None
