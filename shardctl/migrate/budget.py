@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from shardctl.common.caches import is_container_smaller
+from shardctl.common.caches import counted_bytes, is_container_smaller
 from shardctl.migrate.servers import Server
 
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -132,10 +132,6 @@ def free_bytes(memory: Mapping[str, str]) -> int | None:
     """
     limit = int(memory.get("maxmemory", 0))
     return limit - counted_bytes(memory) if limit else None
-
-
-def counted_bytes(memory: Mapping[str, str]) -> int:
-    return int(memory.get("used_memory", 0)) - int(memory.get("mem_not_counted_for_evict", 0))
 
 
 def more_memory(memory: Mapping[str, str]) -> str:

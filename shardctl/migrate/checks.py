@@ -8,8 +8,7 @@ from itertools import islice
 from typing import Final
 
 from protocol.introspection.unsupported import data_type
-from shardctl.common.caches import capacity_bytes
-from shardctl.common.render import human, number
+from shardctl.common.render import number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate import group, probes, surprises, timeseries
@@ -310,14 +309,6 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
         yield wrong(
             f"The source has keys in database {last}, which the target lacks.",
             f"Restart the target with --databases {last + 1}.",
-        )
-    used = sum(int(source.optional_info("memory").get("used_memory", 0)) for source in sources)
-    memory = target.info("memory")
-    limit = capacity_bytes(memory) or int(memory["total_system_memory"])
-    if used > limit:
-        yield risk(
-            f"The source uses {human(used)}, but the target is limited to {human(limit)}.",
-            "Give the target more memory, or it may evict keys or reject writes.",
         )
     if not settings["save"] and settings["appendonly"] == "no":
         yield risk(

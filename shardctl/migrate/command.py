@@ -106,7 +106,11 @@ from shardctl.migrate.unrecorded import adopt
     is_flag=True,
     help="Leave out keys of types that shardis does not support, and list them.",
 )
-@click.option("--force", is_flag=True, help="Replace the data on the target.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Replace the data on the target, and try even if the source's seems too large for it.",
+)
 @click.option(
     "--yes",
     is_flag=True,
@@ -222,7 +226,7 @@ class Migration:
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
         # Imported lazily: they load the server's directives, which would slow other subcommands.
-        from shardctl.migrate import module_settings
+        from shardctl.migrate import module_settings, room
         from shardctl.migrate import settings as migrate_settings
 
         with Source(self.source) as seed:
@@ -265,6 +269,10 @@ class Migration:
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
                 self.differences = migrate_settings.differences(sources, target)
+                copied = {name: one[0] for name, one in self.differences.items() if will_copy}
+                findings += room.findings(
+                    sources, target, copied, is_scan=self.is_scan, force=force
+                )
                 findings += migrate_settings.findings(self.differences, will_copy=will_copy)
                 findings += module_settings.findings(sources[0])
         self.report.fields["findings"] = [one.as_json() for one in findings]

@@ -6,14 +6,14 @@ import re
 import time
 from typing import Any, Final
 
-from shardctl.common.caches import capacity_bytes, is_container_smaller
+from shardctl.common.caches import Room
 from shardctl.common.client import ServerError
 from shardctl.common.render import human
 from shardctl.common.saving import save_snapshot
 from shardctl.common.status import parse_fields
 from shardctl.migrate import group
 from shardctl.migrate.aliases import copy_aliases
-from shardctl.migrate.budget import MORE_MEMORY, counted_bytes, evictions, free_bytes, more_memory
+from shardctl.migrate.budget import MORE_MEMORY, evictions
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import stay_primary
 from shardctl.migrate.search import SearchOptions, recreate_indexes, stopped_index
@@ -21,16 +21,22 @@ from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
 
 SHARD: Final = re.compile(r"shard\d+")
-PROMOTION_BYTES: Final = 8 << 20
-"""Room for the promotion and the save, since a failure after them leaves no writable source."""
 SETTLE_SECONDS: Final = 25.0
-"""How long to wait for that room. A server keeps a sync's buffers for about ten seconds."""
+"""How long to wait for memory to return. A server keeps a sync's buffers for about ten seconds."""
+QUIET_SECONDS: Final = 1.0
+"""A cache has reached its size after this long without an eviction."""
+
+
+def announce_eviction(target: Server, report: Report) -> None:
+    """Say how much of the copied data the target cannot keep, before the operator decides."""
+    if size := Room.of(target.info("memory")).evicted():
+        report.say(f"The target has no room for all keys, and will evict about {human(size)}.")
 
 
 class Completion:
     """Checks that the target is complete and persisted at the end of a migration.
 
-    Create it before the final verification: it detects evictions and shard restarts from then on.
+    Create it before the final verification: it counts evictions and shard restarts from then on.
     """
 
     def __init__(self, target: Server, report: Report) -> None:
@@ -54,38 +60,40 @@ class Completion:
         if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
             self._save()
         deadline = time.monotonic() + SETTLE_SECONDS
-        while shortage := self._shortage(PROMOTION_BYTES) or self._refusal():
+        while refusal := self._refusal():
             if time.monotonic() > deadline:
-                raise MigrationError(shortage)
+                raise MigrationError(refusal)
             time.sleep(POLL_SECONDS)
 
     def require_memory(self) -> None:
-        free = free_bytes(self._target.info("memory"))
-        if free is not None and free < 0:
+        if (room := Room.of(self._target.info("memory"))).free < 0:
             raise MigrationError(
-                f"The data exceeds the target's maxmemory by {human(-free)}, so it would evict "
-                "keys or reject writes. Raise the limit, and do not use --copy-config."
+                f"The data that cannot be evicted exceeds the target's {room.limit_name} by "
+                f"{human(-room.free)}, so it may reject writes. Raise that limit"
+                f"{', and do not use --copy-config' * (room.limit == room.maxmemory)}."
             )
-
-    def _shortage(self, reserved: int = 0) -> str:
-        """Return why the target would shrink its cache, or "". It does that only as a primary."""
-        memory = self._target.info("memory")
-        used, capacity = counted_bytes(memory), max(capacity_bytes(memory) - reserved, 0)
-        if used <= capacity or not is_container_smaller(memory) or not int(memory["mem_cached"]):
-            return ""
-        sizes = f"The data takes {human(used)}, and the target may evict above {human(capacity)}."
-        return f"{sizes} {more_memory(memory)}"
 
     def _refusal(self) -> str:
         memory = self._target.info("memory")
-        if memory.get("mem_refusing_writes") == "1":  # a promotion can free a few megabytes
-            return f"The data fills the target, so it may reject writes. {MORE_MEMORY}"
         if memory.get("mem_keys_exceed_limit") == "1":  # it has stopped enforcing that limit
             return f"The target's data and processes exceed its memory-limit. {MORE_MEMORY}"
+        room = Room.of(memory)
+        can_shrink = room.is_cache() and room.capacity > room.protected
+        if memory.get("mem_refusing_writes") == "1" and not can_shrink:
+            return f"The data fills the target, so it may reject writes. {MORE_MEMORY}"
         return ""
 
+    def _await_eviction(self) -> None:
+        """Let a cache that is too large reach its size, so that the report can be exact."""
+        deadline = time.monotonic() + SETTLE_SECONDS
+        while Room.of(self._target.info("memory")).evicted() and time.monotonic() < deadline:
+            before = evictions([self._target])
+            time.sleep(QUIET_SECONDS)
+            if evictions([self._target]) == before:
+                return
+
     def finish(self, source: Server, search: SearchOptions) -> None:
-        """Copy the search indexes and aliases, persist the target, and check that it lost no keys.
+        """Copy the search indexes and aliases, persist the target, and count its evictions.
 
         The target must already be a primary. Raises MigrationError.
         """
@@ -96,12 +104,11 @@ class Completion:
             copy_aliases(source, self._target, self._report, search)
         finally:
             self._persist()
-        if evictions([self._target]) != self._evictions:
-            advice = more_memory(self._target.info("memory"))
-            raise MigrationError(f"The target has evicted keys. {advice}")
+        self._await_eviction()
         self.require_memory()
-        if shortage := self._shortage() or self._refusal():
-            raise MigrationError(shortage)
+        if refusal := self._refusal():
+            raise MigrationError(refusal)
+        self._report.fields["evicted_keys"] = evictions([self._target]) - self._evictions
         if self._has_restarted():
             raise MigrationError("A shard of the target has restarted, and may have lost keys.")
         if self._has_sentinels:

@@ -6,9 +6,10 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from shardctl.common.caches import Room
 from shardctl.common.client import ServerError
 from shardctl.common.render import human
-from shardctl.migrate.budget import Budget, measure
+from shardctl.migrate.budget import Budget, evictions, measure
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.verify import CLOCK_SKEW_MS_MAX
 
@@ -34,12 +35,13 @@ class Copier:
         for batch in self._batches(keys):
             self._write(self._read(self._source, batch))
 
-    def repair(self, keys: Sequence[str]) -> tuple[int, list[str]]:
+    def repair(self, database: int, keys: Sequence[str], evicted: int) -> tuple[int, list[str]]:
         """Compare `keys` on both servers, and copy those that differ to the target.
 
-        Return how many differed, and the keys that still differ after being copied.
+        Return how many differed, and the keys that still differ after being copied. Once the target
+        has evicted more than `evicted` keys, it is full, and may lack any key that it can evict.
         """
-        results = [self._repair(batch) for batch in self._batches(keys)]
+        results = [self._repair(database, batch, evicted) for batch in self._batches(keys)]
         return sum(count for count, _ in results), [key for _, left in results for key in left]
 
     def _batches(self, keys: Sequence[str]) -> Iterator[list[str]]:
@@ -54,13 +56,23 @@ class Copier:
                 )
         return budget.batches(sizes)
 
-    def _repair(self, keys: Sequence[str]) -> tuple[int, list[str]]:
-        theirs, ours = self._read(self._source, keys), self._read(self._target, keys)
-        stale = {key: one for key, one in theirs.items() if not self._match(one, ours[key], 0)}
-        self._write(stale)
-        ours = self._read(self._target, list(stale))
+    def _repair(self, database: int, keys: Sequence[str], evicted: int) -> tuple[int, list[str]]:
+        def differing(theirs: dict[str, Dump], expired_before_ms: int) -> dict[str, Dump]:
+            ours = self._read(self._target, list(theirs))
+            stale = [x for x in theirs if not self._match(theirs[x], ours[x], expired_before_ms)]
+            if stale and evictions([self._target]) > evicted:
+                room = Room.of(self._target.info("memory"))
+                stale = [
+                    key
+                    for key in stale
+                    if ours[key].payload is not None
+                    or not room.may_evict(database, has_ttl=theirs[key].expiry_ms > 0)
+                ]
+            return {key: theirs[key] for key in stale}
+
+        self._write(stale := differing(self._read(self._source, keys), 0))
         soon = _now_ms() + CLOCK_SKEW_MS_MAX  # earlier expiries may have passed on the target
-        return len(stale), [key for key in stale if not self._match(stale[key], ours[key], soon)]
+        return len(stale), list(differing(stale, soon))
 
     def _read(self, server: Server, keys: Sequence[str]) -> dict[str, Dump]:
         payloads = server.pipeline([("DUMP", key) for key in keys])

@@ -12,7 +12,7 @@ from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate import group, role
-from shardctl.migrate.completion import Completion
+from shardctl.migrate.completion import Completion, announce_eviction
 from shardctl.migrate.cutover import FenceError, cut_over
 from shardctl.migrate.record import Record, has_own_data
 from shardctl.migrate.report import Report
@@ -124,6 +124,8 @@ class LiveMigration:
         self.report.reached("synced", f"Synced. {self.target} is a replica of {self.name}.")
         self.on_synced()
         busy = self._verify(link)
+        with Server(self.target) as target:
+            announce_eviction(target, self.report)
         declined = "The target remains a replica. Run this command again to cut over."
         if self.relay_host:
             declined = "The target remains a read-only replica, but receives no more writes. "
@@ -182,9 +184,11 @@ class LiveMigration:
                     f"clients have already written to the target, run {done.undo}{where} there, "
                     "and migrate again with --force."
                 ) from None
+        if evicted := self.report.fields["evicted_keys"]:
+            self.report.say(f"The target has evicted {number(evicted)} keys, for lack of memory.")
         self.report.reached(
             "done",
-            f"Done. {self.target} is the primary, with {number(done.keys)} keys. "
+            f"Done. {self.target} is the primary, with {number(max(done.keys - evicted, 0))} keys. "
             f"Writes were paused for {number(done.paused_ms)} ms.\n"
             f"Point your clients to it now. {self.name} rejects writes until it restarts or you "
             f"run {done.undo}{where}.",

@@ -14,13 +14,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from shardctl.common.caches import Room
 from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.key_slots import key_slot
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.common.status import parse_fields, parse_keyspace
-from shardctl.migrate.budget import evictions, more_memory
-from shardctl.migrate.completion import Completion
+from shardctl.migrate.budget import evictions
+from shardctl.migrate.completion import Completion, announce_eviction
 from shardctl.migrate.copy import Copier
 from shardctl.migrate.functions import libraries, replacing_libraries
 from shardctl.migrate.key_types import unsupported_keys
@@ -52,6 +53,7 @@ class ScanMigration:
     skips_types: bool
     _run_ids: dict[Target, str]  # the source's, as first seen
     _left_out: LeftOut = field(default_factory=LeftOut)  # keys that the latest comparison skipped
+    _evictions: int = 0  # the target's count before the copy
 
     def run(self) -> None:
         with (
@@ -59,9 +61,14 @@ class ScanMigration:
             self.report.progress_bar() as progress,
             self._watching_evictions(sources),
         ):
+            self._evictions = evictions([target])
             copied = self._copy(sources, target, progress)
         self.report.reached("synced", f"Copied {number(copied)} keys to {self.target}.")
         self.on_synced()
+        with Server(self.target) as target:
+            if evicted := evictions([target]) - self._evictions:
+                self.report.say(f"The target is full, and has evicted {number(evicted)} keys.")
+            announce_eviction(target, self.report)
         question = f"Stop all writers to {self.name} now. Start the final comparison?"
         if not self.report.confirm(question, f"The copy is not verified. {RESUME}"):
             return
@@ -73,12 +80,19 @@ class ScanMigration:
             inexact = self._complete(completion, sources, target)
             self.report.inexact(inexact)
             keys = self.report.fields["keys"] = sum(target.key_counts().values())
+            lacking = 0
+            if evictions([target]) > self._evictions:
+                theirs = sum(sum(source.key_counts().values()) for source in sources)
+                lacking = max(theirs - self._left_out.counts.total() - keys, 0)
+            self.report.fields["evicted_keys"] = lacking
         result = f"All {number(keys)} keys are equal on {self.target}."
         if count := inexact.counts.total():
             result = (
                 f"{number(keys - count)} of {number(keys)} keys are equal on {self.target}. In the "
                 "others, the next compacted sample may be wrong."
             )
+        if lacking:
+            result += f" It has evicted the source's other {number(lacking)}, for lack of memory."
         self.report.reached(
             "done",
             f"Done. {result}\nPoint your clients to it before they write again: {self.name} still "
@@ -100,8 +114,9 @@ class ScanMigration:
             completion.finish(sources[0], self.search)
             if counters != [_write_counters(source) for source in sources]:
                 raise MigrationError("The source was written to. Stop all writers.")
-            expected = sum(map(_permanent_keys, sources)) - self._left_out.counts.total()
-            if sum(target.key_counts().values()) < expected:
+            room = Room.of(target.info("memory")) if evictions([target]) > self._evictions else None
+            expected = sum(_permanent_keys(source, room) for source in sources)
+            if sum(target.key_counts().values()) < expected - self._left_out.counts.total():
                 raise MigrationError("The target has lost keys since they were compared.")
         except MigrationError as error:
             raise MigrationError(f"{error}\n{RESUME}") from None
@@ -162,7 +177,7 @@ class ScanMigration:
     def _converge(self, sources: Sequence[Server], target: Server, progress: Progress) -> None:
         clean_passes = 0
         for _ in range(PASSES_MAX):
-            before, evicted = [_write_counters(one) for one in sources], evictions([target])
+            before = [_write_counters(one) for one in sources]
             with self._watching_evictions(sources):
                 repaired = self._repair_keys(sources, target, progress)
             repaired += self._remove_extra_keys(sources, target, progress)
@@ -172,9 +187,6 @@ class ScanMigration:
             self.topology.require_unchanged()
             if any(source.info().get("role") != "master" for source in sources):
                 raise MigrationError(f"The source is no longer a primary. {RESUME}")
-            if evictions([target]) != evicted:
-                advice = more_memory(target.info("memory"))
-                raise MigrationError(f"The target evicts keys. {advice} {RESUME}")
             clean_passes = 0 if repaired else clean_passes + 1
             # Without write counters, require two passes in a row that repair nothing.
             if before == [_write_counters(one) for one in sources] and (
@@ -202,7 +214,7 @@ class ScanMigration:
                     seen.update(skipped)
                     repaired += sum(target.pipeline([("DEL", key) for key in skipped]))
                     wanted = [key for key in keys if key not in skipped]
-                    count, differing = copier.repair(wanted)
+                    count, differing = copier.repair(database, wanted, self._evictions)
                     if differing:
                         raise MigrationError(
                             f"Verification failed: key '{differing[0]}' in database {database} "
@@ -279,9 +291,12 @@ def _write_counters(source: Server) -> list[object]:
     return [info.get(name) for name in names]
 
 
-def _permanent_keys(source: Server) -> int:
-    """Return a lower bound for the number of the source's keys that have no TTL."""
-    databases = parse_keyspace(source.optional_info("keyspace")).values()
+def _permanent_keys(source: Server, full: Room | None) -> int:
+    """Return a lower bound for the source's keys that have no TTL, and stay on a `full` target."""
+    keyspace = parse_keyspace(source.optional_info("keyspace"))
+    databases = (
+        one for at, one in keyspace.items() if not (full and full.may_evict(at, has_ttl=False))
+    )
     volatile = ("expires", "subexpiry", "keys_with_volatile_items")
     total: int = sum(one["keys"] - sum(one.get(name, 0) for name in volatile) for one in databases)
     return total

@@ -325,6 +325,8 @@ def _report(result: Result, as_json: bool) -> None:
         )
     if result.left_out:
         click.echo(f"Left out {result.left_out:,} evictable keys, for lack of memory.", err=True)
+    if result.evicted:
+        click.echo(f"The server evicted {result.evicted:,} keys meanwhile.", err=True)
     if not result.receipt:
         click.echo(NO_RECEIPT, err=True)
     problems = []

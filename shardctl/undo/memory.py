@@ -1,21 +1,19 @@
-"""Checks that the keys to be restored fit in the server's memory, so that it evicts nothing.
+"""Estimates the memory of the keys to be restored, for the rule in shardctl/common/caches.py.
 
-Only the keys of cache databases may go, so those count as room. If the backup does not fit, its
-evictable keys are left out, so that they do not keep the others from coming back.
+Evictable keys that exceed the server's whole room are left out: they would only evict each other.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 import click
 
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of
-from shardctl.common.caches import cache_bytes, cache_databases, capacity_bytes
+from shardctl.common.caches import Room
 from shardctl.common.client import Client
 from shardctl.common.escaping import printable
 from shardctl.common.status import parse_info
@@ -27,39 +25,21 @@ from shards.modules.search.index.documents import passes_filter, read_indexed
 from shards.modules.search.index.index import Index
 from shards.modules.search.schema.parser import parse_create
 
-MARGIN: Final = 1.05
-"""Safety factor for sizes, since a value may take more memory on the server than in shardctl."""
-CACHE_SHARE: Final = 0.8
-"""The share of the spare memory that evictable keys get if they do not all fit.
+STAGED_SHARE_MAX: Final = 0.9
+"""The share of the room for the keys of cache databases, which cannot be evicted while staged.
 
-The rest is for the application's writes, because the server cannot evict a staged key.
+The rest is for the application's writes.
 """
 SAMPLE_MARGIN: Final = 4
 """An index's size is extrapolated from some of its keys only if it would fit this many times."""
 
 
-class Room(NamedTuple):
-    free_bytes: int
-    limit: str  # the name of the limit
-    evicted: int
-
-    def fits(self, size: int) -> bool:
-        return size <= 0 or size * MARGIN <= self.free_bytes
-
-
 def read_room(client: Client) -> Room:
-    info = parse_info(client.call("INFO", "memory", "stats"))
-    used, evicted = int(info["used_memory"]), int(info["evicted_keys"])
-    used, evicted = used - cache_bytes(info), 0 if cache_databases(info) else evicted
-    machine = int(info.get("total_system_memory", 0)) or 1 << 62
-    room = Room(max(machine - used, 0), "the machine's memory", evicted)
-    if maximum := int(info["maxmemory"]):
-        evicts = int(info.get("mem_cached", 0)) or "allkeys" in info.get("eviction_policy", "")
-        limit = capacity_bytes(info) if evicts and not cache_databases(info) else maximum
-        free = limit - used + int(info["mem_not_counted_for_evict"])
-        name = "maxmemory" if limit == maximum else "the memory limit"
-        room = min(room, Room(max(free, 0), name, evicted))
-    return room
+    return Room.of(parse_info(client.call("INFO", "memory")))
+
+
+def evicted_keys(client: Client) -> int:
+    return int(parse_info(client.call("INFO", "stats"))["evicted_keys"])
 
 
 def needed_bytes(
@@ -72,34 +52,32 @@ def needed_bytes(
     return size
 
 
-def evictable_keys(info: Mapping[str, str], transfer: Transfer) -> list[bytes]:
-    """Return the keys to write that the server's policy, in INFO memory, ranks below others."""
-    caches = cache_databases(info)
-    policy = info.get("eviction_policy") or info.get("maxmemory_policy", "")
-    if caches and transfer.target not in caches:
-        return []
-    if policy.startswith("volatile"):
-        return [key for key in transfer.keys if transfer.values.deadline_ms(key) > 0]
-    return list(transfer.keys) if caches else []
+def is_evictable(room: Room, transfer: Transfer, key: bytes) -> bool:
+    return room.may_evict(transfer.target, has_ttl=transfer.values.deadline_ms(key) > 0)
 
 
 def trim_to_fit(
-    client: Client, transfers: list[Transfer], new_indexes: list[list[str]], size: int, room: Room
-) -> int:
-    """Leave out the evictable keys that find no room, and return the memory needed without them.
+    client: Client, transfers: list[Transfer], new_indexes: list[list[str]], room: Room
+) -> tuple[int, int]:
+    """Leave out the evictable keys that find no room.
 
-    `size` is the memory needed for all keys. The restored keys displace no current cache entry.
+    Return the memory that the other keys need: those that cannot be evicted, and those that can.
     """
-    info = parse_info(client.call("INFO", "memory"))
-    optional = [evictable_keys(info, one) for one in transfers]
+    size = needed_bytes(client, transfers, new_indexes, room.free - room.cached)
+    optional = [[key for key in one.keys if is_evictable(room, one, key)] for one in transfers]
     if not any(optional):
-        return size
+        return size, 0
     required = [copy.copy(one) for one in transfers]
     for one, keys in zip(required, optional, strict=True):
         one.leave_out(set(keys))
-    least = needed_bytes(client, required, new_indexes, room.free_bytes)
-    spare = max((room.free_bytes - cache_bytes(info)) / MARGIN - least, 0) * CACHE_SHARE
-    share = min(spare / max(size - least, 1), 1)
+    least = needed_bytes(client, required, new_indexes, room.free)
+    least_growth = least - sum(sum(one.replaced.values()) for one in required)
+    spare = room.free - least_growth
+    if room.caches:
+        spare = min(int(spare * STAGED_SHARE_MAX), room.capacity - room.protected - least_growth)
+    if size - least <= spare:
+        return least, size - least
+    share = max(spare, 0) / max(size - least, 1)
     for one, keys in zip(transfers, optional, strict=True):
         budget, left_out = share * sum(map(one.memory, keys)), set()
         for key in keys:
@@ -108,7 +86,7 @@ def trim_to_fit(
             else:
                 left_out.add(key)
         one.leave_out(left_out)
-    return needed_bytes(client, transfers, new_indexes, room.free_bytes)
+    return least, max(needed_bytes(client, transfers, new_indexes, room.free) - least, 0)
 
 
 def index_bytes(

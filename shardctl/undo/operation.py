@@ -5,20 +5,20 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import click
 
-from protocol.settings.words import text_of
+from protocol.settings.words import bytes_of, text_of
 from shardctl.backup.values import Values
-from shardctl.common.caches import cache_databases
+from shardctl.common.caches import Room
 from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
-from shardctl.common.status import parse_info
 from shardctl.undo import needs, staging
-from shardctl.undo.memory import MARGIN, needed_bytes, read_room, trim_to_fit
-from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
+from shardctl.undo.memory import evicted_keys, is_evictable, read_room, trim_to_fit
+from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters, still_differing
 from shardctl.undo.receipts import Receipt, Receipts
 from shardctl.undo.renumbering import Renumbering, prefix_of
 from shardctl.undo.writer import Writer
@@ -34,6 +34,7 @@ class Result:
     kept: int = 0  # keys left as they are on the server: equal to the backup's, or in conflict
     expired: int = 0
     left_out: int = 0  # evictable keys for which the server had no room
+    evicted: int = 0  # by the server during the undo, for whichever write
     rejected: int = 0
     merged: int = 0
     renamed: int = 0
@@ -72,6 +73,7 @@ class Operation:
     """
 
     _stored: Receipts  # set by `plan`
+    _room: Room  # likewise
 
     def __init__(
         self, point: str, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy
@@ -99,6 +101,13 @@ class Operation:
     def _replaced_bytes(self) -> int:
         return sum(sum(one.replaced.values()) for one in self.transfers)
 
+    @property
+    def _has_rewriter(self) -> bool:
+        return any(one.rewriter(key) for one in self.transfers for key in one.keys)
+
+    def _protected_bytes(self, transfer: Transfer, key: bytes) -> int:
+        return 0 if is_evictable(self._room, transfer, key) else transfer.memory(key)
+
     def plan(self, client: Client, *, advance_counters: bool = False) -> None:
         policy, self._stored = self._policy, Receipts(client)
         self._unwritten = []
@@ -121,36 +130,40 @@ class Operation:
             raise UndoError(f"the backup has no counter {text_of(counter)!r} such as 'jobs:id'")
         if len({*map(prefix_of, known)}) < len(known):
             raise UndoError("two counters number the same keys. Name only the one that issues IDs")
-        room = read_room(client)
-        size = needed_bytes(client, self.transfers, self.new_indexes, room.free_bytes)
-        if not room.fits(size - self._replaced_bytes):
-            size = trim_to_fit(client, self.transfers, self.new_indexes, size, room)
+        room = self._room = read_room(client)
+        protected, cached = trim_to_fit(client, self.transfers, self.new_indexes, room)
         wanted = [one for one in self.transfers if one.keys]
         lacking = needs.missing(client, needs.TO_STAGE)
-        caches = cache_databases(parse_info(client.call("INFO", "memory")))
-        spare = staging.spare_databases(client, [*self._reserved, *caches])
+        spare = staging.spare_databases(client, [*self._reserved, *room.caches])
         if self._stored.database is None:  # leave enough databases for staging in later runs
             targets = [one.target for one in self.transfers]
             places = [*spare[len(targets) :], *targets, 0, *spare]
-            self._stored.database = min(places, key=caches.__contains__)
+            self._stored.database = min(places, key=room.caches.__contains__)
         self._pairs = list(zip(spare, wanted, strict=False))
         self._why_unstaged = lacking and f"the server does not allow {lacking}"
         if len(spare) < len(wanted):
             self._why_unstaged = "the server has too few unused databases"
             if policy.mode == "merge":
                 raise UndoError(f"--merge needs {len(wanted)} unused databases on the server")
-        if not room.fits(size):
-            if not room.fits(size - self._replaced_bytes):
-                raise UndoError(
-                    f"the keys need about {human(int(size * MARGIN))}, but {room.limit} leaves "
-                    f"{human(room.free_bytes)}. Make room, or choose keys with --match"
-                )
+        free = max(room.free, 0)
+        if protected - self._replaced_bytes > free:
+            raise UndoError(
+                f"the keys that cannot be evicted need about {human(protected)}, but the server's "
+                f"{room.limit_name} leaves {human(free)}. Make room, or choose keys with --match"
+            )
+        # A cache does not evict other keys just to hold both versions of those that are replaced.
+        is_doubled = self._replaced_bytes and not protected and room.evicted(0, cached)
+        staged = protected + cached * bool(room.caches)
+        if staged > free or (is_doubled and not self._has_rewriter):
             self._why_unstaged = "there is no memory for both the old and the new values"
-        if self._why_unstaged and any(one.rewriter(key) for one in wanted for key in one.keys):
+        if self._why_unstaged and self._has_rewriter:
             raise UndoError(f"the keys cannot be renumbered, because {self._why_unstaged}")
-        self._memory = (
-            f"They need about {human(size)}; {room.limit} leaves {human(room.free_bytes)}."
-        )
+        unused = human(max(room.free - room.cached, 0))
+        self._memory = f"They need about {human(protected + cached)}; "
+        self._memory += f"the server's {room.limit_name} leaves {unused}."
+        replaced = self._replaced_bytes if self._why_unstaged else 0
+        if wanted and (evicted := room.evicted(protected - replaced, cached)):
+            self._memory += f" It will evict about {human(evicted)} of keys to make room."
 
     def describe(self, *, after_flush: bool) -> Iterator[str]:
         policy, conflicts = self._policy, self.conflicts
@@ -220,6 +233,18 @@ class Operation:
             result.left_out += one.left_out
             result.renamed += len(one.renamed)
             result.conflicts += ((one.target, text_of(key)) for key in one.kept)
+        known, evicted = len(result.conflicts), evicted_keys(client)
+        self._write(client, result)
+        result.evicted = evicted_keys(client) - evicted
+        # The application may have written keys since the plan, as it does when it refills a cache.
+        late, result.conflicts = result.conflicts[known:], result.conflicts[:known]
+        for one in self.transfers:
+            names = [bytes_of(name) for database, name in late if database == one.target]
+            may_go = partial(is_evictable, self._room, one)
+            left = still_differing(client, one, names, self._policy, may_go)
+            result.conflicts += ((one.target, text_of(name)) for name in left)
+
+    def _write(self, client: Client, result: Result) -> None:
         if self._why_unstaged:
             writer = Writer(client)
             for one in self.transfers:
@@ -240,7 +265,7 @@ class Operation:
     def _stage_and_commit(self, area: staging.Staging, writer: Writer, result: Result) -> None:
         area.claim()
         for database, one in self._pairs:
-            keys = ((one.name(key), one.memory(key), one.commands(key)) for key in one.keys)
+            keys = ((one.name(x), self._protected_bytes(one, x), one.commands(x)) for x in one.keys)
             rejected = writer.write(database, keys, area.check)
             if taken := [name for name in rejected if str(rejected[name]).startswith("BUSYKEY")]:
                 area.yield_to_application(database, taken)
@@ -249,7 +274,6 @@ class Operation:
                     writer.client.call("UNLINK", name)  # remove a partly written value
                 self._reject(result, one, name, error)
             one.keys = [key for key in one.keys if one.name(key) not in rejected]
-        writer.check_memory(0)
         for commit in area.commit(self._receipt):
             result.count(commit)
             writer.await_replicas()
@@ -275,7 +299,7 @@ class Operation:
         keys = (
             (
                 name,
-                0 if key in replaced else one.memory(key),
+                0 if key in replaced else self._protected_bytes(one, key),
                 [one.values.restore_command(key, name) + options],
             )
             for name, key in by_name.items()

@@ -6,7 +6,7 @@ Nothing here writes to the server, except `read_counters` when called with `adva
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -192,6 +192,27 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
     for key in transfer.keys if transfer.renamed else ():
         if key.startswith(policy.prefix) and key.removeprefix(policy.prefix) in transfer.renamed:
             raise _taken(key)
+
+
+def still_differing(
+    client: Client,
+    transfer: Transfer,
+    names: list[bytes],
+    policy: Policy,
+    is_evictable: Callable[[bytes], bool],
+) -> list[bytes]:
+    """Return the `names` that lack the backup's value after a commit has found them in conflict.
+
+    Those that were written only since the plan may have that value, or have been evicted again.
+    """
+    if not names:
+        return []
+    client.call("SELECT", str(transfer.target))
+    new = set(names).intersection(transfer.keys).difference(transfer.conflicts)
+    keys = [key for key in new if transfer.name(key) == key]
+    found = {key: is_equal for key, _, is_equal in _existing(client, transfer, keys, policy)}
+    settled = {key for key in keys if found.get(key, is_evictable(key))}
+    return [name for name in names if name not in settled]
 
 
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:

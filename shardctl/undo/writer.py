@@ -33,7 +33,6 @@ class Writer:
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self._evicted = read_room(client).evicted
         self._replicas = len(client.call("ROLE")[2])
 
     def write(
@@ -45,7 +44,7 @@ class Writer:
     ) -> dict[bytes, ServerError]:
         """Write `keys` to `database`, and return the error for each key that was rejected.
 
-        Each item of `keys` is (name, bytes of server memory needed, commands that create the key).
+        Each item of `keys` is (name, its bytes unless it can be evicted, commands that create it).
         `check` is called before each batch of commands, and may raise to stop the writing.
         `on_written` is called after it, with the names of the commands that succeeded.
         """
@@ -91,9 +90,8 @@ class Writer:
         return rejected
 
     def check_memory(self, size: int) -> None:
-        room = read_room(self.client)
-        if not room.fits(size) or room.evicted > self._evicted:
-            raise UndoError(f"the server has reached {room.limit}")
+        if size and size > (room := read_room(self.client)).free:
+            raise UndoError(f"the server has reached its {room.limit_name}")
 
     def await_replicas(self, client: Client | None = None) -> None:
         """Wait for the replicas to catch up, since the server disconnects any that lag too far.

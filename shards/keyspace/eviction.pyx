@@ -228,7 +228,7 @@ cdef class Evictor:
             candidate.score = self._score(bucket_entry(buckets[i]))
             if self.count == CANDIDATES_MAX and candidate.score <= self.pool[0].score:
                 continue
-            if holds_receipts(bucket_entry(buckets[i])) and not self.is_last_try:
+            if belongs_to_undo(bucket_entry(buckets[i])) and not self.is_last_try:
                 continue
             candidate.bucket = candidate.hash = buckets[i]
             candidate.slot = homes[i]
@@ -264,8 +264,8 @@ cdef class Evictor:
             assert self.pool[i - 1].score <= self.pool[i].score
 
 
-cdef inline bint holds_receipts(const Entry *entry) noexcept nogil:
-    cdef const char *prefix = b"shardctl:undo:receipts"     # see shardctl/undo/receipts.py
+cdef inline bint belongs_to_undo(const Entry *entry) noexcept nogil:
+    cdef const char *prefix = b"shardctl:undo:"     # see receipts.py and staging.py in shardctl/undo
     cdef size_t n
     cdef const char *key = entry_key(entry, &n)
     return n >= strlen(prefix) and memcmp(key, prefix, strlen(prefix)) == 0

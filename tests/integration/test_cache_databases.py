@@ -225,14 +225,18 @@ def test_a_promotion_does_not_change_an_automatic_maxmemory(own_server):
     assert memory(server, "maxmemory") == advised_maxmemory(240 * MB, 1, 1)
 
 
-def test_a_migration_does_not_finish_into_a_cache_that_would_evict_its_keys(own_server):
+def test_a_migration_warns_of_a_cache_database_and_refuses_too_much_elsewhere(own_server):
     source = own_server(shards=1, workers=1, extra=("--repl-diskless-sync-delay", "0"))
     target = own_server(shards=1, workers=1, extra=CACHE)
     assert write(source, 1, "order", 6000) == {OK}
-    done = shardctl(target, "migrate", "--from", f"127.0.0.1:{source.port}", "--yes")
+    command = "migrate", "--from", f"127.0.0.1:{source.port}"
+    done = shardctl(target, *command, "--check")
+    assert "will evict about" in done.stdout
+    assert "cache-databases is '' on the source" in done.stdout
+    assert write(source, 0, "order", 6000) == {OK}
+    done = shardctl(target, *command, "--yes")
     assert done.returncode == 1
-    assert "exceeds the target's maxmemory" in done.stdout + done.stderr
-    assert "cache-databases is '' on the source" in done.stdout + done.stderr
+    assert "that the target cannot evict" in done.stdout + done.stderr
 
 
 def test_a_replica_knows_how_much_its_promotion_could_evict(own_server):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 from contextlib import ExitStack
 
@@ -153,28 +154,21 @@ def test_a_target_that_cannot_save_is_not_done(source):
 def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, fits):
     run(source, f"DEBUG POPULATE {keys} key 100000")
     with running(*SMALL, *OVERSIZED, shards=1) as target:
-        assert ("but the target is limited to" not in migrate(source, target, "--check")) == fits
+        assert ("will evict about" not in migrate(source, target, "--check")) == fits
 
 
 @pytest.mark.fresh_interpreter
 @pytest.mark.parametrize(
-    ("keys", "expiring", "fits"), [(900, 900, True), (1400, 1400, False), (1100, 70, True)]
+    ("keys", "expiring", "kept"), [(900, 900, 900), (1400, 1400, 1100), (1100, 70, 1100)]
 )
-def test_a_cache_is_promoted_only_if_it_keeps_its_keys(source, monkeypatch, keys, expiring, fits):
-    if not fits:
-        monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
+def test_a_cache_is_promoted_and_evicts_what_does_not_fit(source, keys, expiring, kept):
     run(source, f"DEBUG POPULATE {keys} key 100000")
     with source.client() as client:
         client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(expiring))
     run(source, "CONFIG SET maxmemory 200mb maxmemory-policy volatile-lru")
     with running(*SMALL, shards=1) as target:
-        output = migrate(source, target, "--yes", "--copy-config", code=int(not fits))
-        assert run(target, "DBSIZE") == b"%d" % (keys + 3)
-        if not fits:
-            assert "Give the target more memory" in output
-            assert run(source, "SET a 2") == b"OK"
-            run(target, "CONFIG SET memory-limit 400mb")
-            assert "Done." in migrate(source, target, "--yes")
+        assert "Done." in migrate(source, target, "--yes", "--copy-config")
+        assert int(run(target, "DBSIZE")) >= kept + 3
 
 
 @pytest.mark.fresh_interpreter
@@ -183,7 +177,7 @@ def test_a_target_that_would_reject_writes_is_not_promoted(source, monkeypatch, 
     monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
     run(source, "DEBUG POPULATE 1650 key 100000")
     with running(*SMALL, "--maxmemory", "200mb", "--maxmemory-policy", policy, shards=1) as target:
-        assert "may reject writes" in migrate(source, target, "--yes", code=1)
+        assert "may reject writes" in migrate(source, target, "--yes", "--force", code=1)
         assert run(source, "SET a 2") == b"OK"
 
 
@@ -206,7 +200,9 @@ def test_a_target_beyond_its_memory_limit_is_not_promoted(source, monkeypatch):
     monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
     run(source, "DEBUG POPULATE 1400 key 200000")
     with running(*SMALL, "--save", "", shards=1) as target:
-        assert "exceed its memory-limit" in migrate(source, target, "--yes", code=1)
+        assert "memory limit leaves" in migrate(source, target, "--check", code=1)
+        output = migrate(source, target, "--yes", "--force", code=1)
+        assert "exceeds the target's memory limit" in output
         assert run(source, "SET a 2") == b"OK"
         run(target, "CONFIG SET memory-limit 600mb")
         assert "Done." in migrate(source, target, "--yes")
@@ -234,7 +230,7 @@ def test_a_target_whose_index_has_stopped_is_not_promoted(monkeypatch):
 
 @pytest.mark.fresh_interpreter
 @pytest.mark.parametrize("mode", MODES)
-def test_a_cache_that_shrinks_at_the_end_is_not_done(source, monkeypatch, mode):
+def test_a_cache_that_shrinks_at_the_end_reports_its_loss(source, monkeypatch, mode):
     run(source, "DEBUG POPULATE 900 key 100000")
     with running(*SMALL, *OVERSIZED, "--save", "", shards=1) as target:
 
@@ -242,13 +238,31 @@ def test_a_cache_that_shrinks_at_the_end_is_not_done(source, monkeypatch, mode):
             run(target, "CONFIG SET memory-limit 175mb")
 
         monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_the_limit)
-        assert "Give the target more memory" in migrate(source, target, mode, "--yes", code=1)
+        report = json.loads(migrate(source, target, mode, "--yes", "--json"))
+        assert 0 < report["evicted_keys"] == 903 - int(run(target, "DBSIZE")) < 600
 
 
-def test_a_target_that_would_evict_is_not_promoted(source, target):
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
+def test_a_small_target_says_what_it_will_evict_and_what_it_has(source, target, mode, policy):
     run(source, "DEBUG POPULATE 100 key 50000")
-    limit(target, 1 << 20)
-    assert "exceeds the target's maxmemory" in migrate(source, target, "--yes", code=1)
+    with source.client() as client:
+        client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(100))
+    limit(target, 3 << 20, policy)
+    assert "will evict about" in migrate(source, target, mode, "--check")
+    output = migrate(source, target, mode, "--yes")
+    kept = int(run(target, "DBSIZE"))
+    assert 40 < kept < 103
+    assert re.search(rf"has evicted (the source's other )?{103 - kept}\b", output)
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
+def test_keys_that_cannot_be_evicted_must_fit(source, target, policy):
+    run(source, "DEBUG POPULATE 100 key 50000")
+    run(source, "EXPIRE key:0 9000")
+    limit(target, 1 << 20, policy)
+    assert "that the target cannot evict" in migrate(source, target, "--check", code=1)
+    assert "exceeds the target's maxmemory" in migrate(source, target, "--yes", "--force", code=1)
     assert (run(source, "SET a 2"), run(target, "DBSIZE")) == (b"OK", b"103")
 
 
@@ -474,7 +488,7 @@ def test_scan_is_not_done_while_the_target_exceeds_maxmemory(source, target):
     run(target, "CONFIG SET maxmemory-policy noeviction")
     run(source, "DEBUG POPULATE 100 key 100000")
     run(source, "CONFIG SET maxmemory 5mb")
-    output = migrate(source, target, *SCAN, "--copy-config", code=1)
+    output = migrate(source, target, *SCAN, "--copy-config", "--force", code=1)
     assert "exceeds the target's maxmemory" in output
     run(target, "CONFIG SET maxmemory 0")
     assert "Done." in migrate(source, target, *SCAN)

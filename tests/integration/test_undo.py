@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -333,11 +334,11 @@ def test_chosen_keys_go_to_another_database(scene):
     assert scene.client.get("a:1") == "new"
 
 
-def test_nothing_is_evicted_for_the_restored_keys(scene, monkeypatch):
+def test_keys_that_cannot_be_evicted_must_fit(scene, monkeypatch):
     def leave(size):
         info = scene.client.info("memory")
         limit = info["used_memory"] - info["mem_not_counted_for_evict"] + size
-        scene.client.config_set("maxmemory", limit, "maxmemory-policy", "allkeys-lru")
+        scene.client.config_set("maxmemory", limit)
 
     scene.flush_after("; ".join(f"SETRANGE old:{n} 100000 x" for n in range(100)))
     scene.client.mset({f"new:{n}": n for n in range(100)})
@@ -345,7 +346,7 @@ def test_nothing_is_evicted_for_the_restored_keys(scene, monkeypatch):
     assert "Write them" not in scene.undo(code=1)
     leave(13 << 20)
     before(monkeypatch, click, "confirm", lambda *_: leave(6 << 20))
-    assert "reached maxmemory" in scene.undo(code=1)
+    assert "reached its maxmemory" in scene.undo(code=1)
     assert scene.databases() == {"db0": 100}
     until(lambda: not scene.client.info("memory")["lazyfree_pending_objects"])
     leave(13 << 20)
@@ -960,17 +961,55 @@ def test_a_cache_that_does_not_fit_keeps_no_job_from_coming_back(
 
 
 @pytest.mark.fresh_interpreter
-@pytest.mark.parametrize(("lost", "fits"), [(300, True), (800, False)])
-def test_a_cache_that_is_larger_than_its_container_loses_no_live_key(
-    own_server, tmp_path, lost, fits
+@pytest.mark.parametrize(
+    ("lost", "live", "kept"), [(300, 950, 1250), (1360, 0, 1360), (800, 950, 1300)]
+)
+def test_a_cache_that_is_larger_than_its_container_evicts_only_what_does_not_fit(
+    own_server, tmp_path, lost, live, kept
 ):
     extra = "--memory-limit", "256mb", "--maxmemory", "200mb", "--maxmemory-policy", "allkeys-lru"
     scene = Scene(own_server(shards=1, workers=1, extra=extra).port, tmp_path)
     with scene.client:
         scene.flush_after("; ".join(f"SETRANGE lost:{n} 100000 x" for n in range(lost)))
-        scene.send("; ".join(f"SETRANGE live:{n} 100000 x" for n in range(950)))
-        text = scene.undo(code=int(not fits))
-        assert fits or "but the memory limit leaves" in text
-        assert scene.databases() == {"db0": 950 + lost * fits}
+        scene.send("; ".join(["PING", *(f"SETRANGE live:{n} 100000 x" for n in range(live))]))
+        text = scene.undo()
+        assert kept == lost + live or "It will evict about" in text
+        assert scene.databases()["db0"] >= kept
         scene.client.config_set("maxmemory-policy", "noeviction")
         assert scene.client.info("memory")["maxmemory_capacity"] == 200 << 20
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-random"])
+@pytest.mark.parametrize("lost", [250, 1500])
+def test_a_full_cache_makes_room_after_asking(own_server, tmp_path, policy, lost):
+    scene = Scene(own_server(workers=1, extra=("--maxmemory-policy", policy)).port, tmp_path)
+    with scene.client:
+        scene.flush_after("; ".join(f"SETRANGE lost:{n} 10000 x" for n in range(lost)))
+        scene.client.config_set("maxmemory", "12mb")
+        scene.send("; ".join(f"SETRANGE live:{n} 10000 x" for n in range(1500)))
+        assert "It will evict about" in scene.undo(answer="n\n", code=1)
+        full, evicted = scene.client.dbsize(), scene.client.info("stats")["evicted_keys"]
+        assert not scene.client.keys("lost:*")
+        text = scene.undo()
+        evicted = scene.client.info("stats")["evicted_keys"] - evicted
+        reported = int(re.search(r"evicted ([\d,]+) keys", text)[1].replace(",", ""))
+        assert reported == pytest.approx(evicted, abs=10)
+        assert ("Left out" in text) == (lost > full)
+        assert len(scene.client.keys("lost:*")) > min(lost, full) * 0.5
+        assert scene.databases().keys() == {"db0"}
+        assert scene.client.dbsize() > full * 0.9
+
+
+@pytest.mark.parametrize("is_staged", [True, False])
+@pytest.mark.parametrize(("value", "code"), [("old", 0), ("new", 1)])
+def test_a_key_that_is_refilled_meanwhile_conflicts_only_if_it_differs(
+    scene, monkeypatch, is_staged, value, code
+):
+    if not is_staged:
+        monkeypatch.setattr(staging, "spare_databases", lambda *_: [])
+    scene.flush_after("MSET a old b old c old; HSET h f old")
+    before(
+        monkeypatch, click, "confirm", lambda *_: scene.send(f"MSET a old b {value}; HSET h f old")
+    )
+    assert ("1 keys may lack" in scene.undo(code=code)) == bool(code)
+    assert scene.client.mget("a", "b", "c") == ["old", value, "old"]

@@ -1,0 +1,93 @@
+"""Applies the rule for what fits (shardctl/common/caches.py) before a migration copies anything."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from actors.system import footprint
+from shardctl.common.caches import Room, counted_bytes
+from shardctl.common.render import human
+from shardctl.diagnosis.checks.model import Finding, risk, wrong
+from shardctl.migrate.budget import MORE_MEMORY, measure
+from shardctl.migrate.servers import Server
+
+SAMPLED_KEYS: Final = 1000
+NOT_DATA: Final = ("used_memory_startup", "mem_clients_normal", "mem_replication_backlog")
+"""Redis counts these in used_memory."""
+
+
+def findings(
+    sources: Sequence[Server],
+    target: Server,
+    copied: Mapping[str, str],
+    *,
+    is_scan: bool,
+    force: bool,
+) -> Iterator[Finding]:
+    """`copied` has the settings that the target will get. The sizes are the source's."""
+    room = _empty_room(target, copied)
+    sizes = [_data_bytes(source) for source in sources]
+    used, cached = sum(sizes), 0
+    if used <= min(room.limit, room.capacity or room.limit):
+        return
+    for source, size in zip(sources, sizes, strict=True):
+        cached += int(size * _evictable_share(source, room))
+    if used - cached > room.free:
+        problem = (
+            f"The source has {human(used - cached)} that the target cannot evict, but the "
+            f"target's {room.limit_name} leaves {human(room.free)}."
+        )
+    elif used > room.memory and not is_scan:
+        problem = (
+            f"The source has {human(used)}, but the target's memory limit leaves "
+            f"{human(room.memory)}. It evicts nothing during the sync, unlike with --mode scan."
+        )
+    else:
+        if evicted := room.evicted(used - cached, cached):
+            what = f"The target will evict about {human(evicted)} of the source's {human(used)}."
+            yield risk(what, "To keep all keys, give the target more memory.")
+        return
+    if force:
+        yield risk(problem, MORE_MEMORY)
+    else:
+        yield wrong(problem, f"{MORE_MEMORY} The keys may take less there; --force tries anyway.")
+
+
+def _empty_room(target: Server, copied: Mapping[str, str]) -> Room:
+    """Return the target's room once the migration has replaced its data and its settings."""
+    info = target.info("memory") | {"used_memory": "0", "mem_not_counted_for_evict": "0"}
+    names = "maxmemory", "maxmemory-auto", "maxmemory-policy", "cache-databases"
+    if not copied.keys() & names:
+        return Room.of(info)
+    settings = target.settings(*names) | dict(copied)
+    policy, _, caches = settings["cache-databases"].partition(" ")
+    memory = int(info["total_system_memory"])
+    if info["maxmemory_auto"] == "1" or copied.get("maxmemory-auto") == "yes":
+        counts = {name: int(one) for name, one in target.settings("io-workers", "shards").items()}
+        settings["maxmemory"] = str(footprint.advised_for(memory, {**settings, **counts}))
+    capacity = min(int(settings["maxmemory"]), max(memory - footprint.BASE_BYTES, 1))
+    info |= {"maxmemory": settings["maxmemory"], "maxmemory_capacity": str(capacity)}
+    info |= {"eviction_policy": policy or settings["maxmemory-policy"], "cache_databases": caches}
+    return Room.of(info)
+
+
+def _data_bytes(source: Server) -> int:
+    info = source.optional_info("memory")
+    others = 0 if "mem_cached" in info else sum(int(info.get(name, 0)) for name in NOT_DATA)
+    return max(counted_bytes(info) - others, 0)
+
+
+def _evictable_share(source: Server, room: Room) -> float:
+    """Estimate from a sample of each database which share of the bytes the target may evict."""
+    evictable = total = 0.0
+    for database, count in source.key_counts().items():
+        source.select(database)
+        _, keys = source.optional("SCAN", "0", "COUNT", str(SAMPLED_KEYS)) or ("0", [])
+        ttls = source.call_all([("PTTL", key) for key in keys])
+        sizes = measure(source, keys, samples=5)
+        for key, ttl in zip(keys, ttls, strict=True):
+            size = (sizes[key] or 1) * count / len(keys)
+            total += size
+            evictable += size * room.may_evict(database, has_ttl=ttl != -1)
+    return evictable / total if total else float(room.policy != "noeviction")
