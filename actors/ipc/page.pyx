@@ -42,6 +42,8 @@ FIELDS = {
     "kill": <int>PROCESS_KILL,
     "limited_memory": <int>PROCESS_LIMITED_MEMORY,
 }
+# A derived figure: used_memory if no string were compressed. It estimates files and copies.
+cdef str PLAIN_MEMORY = "plain_memory"
 
 
 cdef void clear(SharedPage page, int64_t *line) noexcept:
@@ -187,7 +189,9 @@ cdef class SharedPage:
         return atomic_load(self.line(False, index) + at)
 
     def shard(self, int index, str field):
-        """A figure of a shard; see FIELDS. O(1)."""
+        """A figure of a shard; see FIELDS and PLAIN_MEMORY. O(1)."""
+        if field == PLAIN_MEMORY:
+            return self.shard(index, "used_memory") + atomic_load(compression_savings(self) + index)
         cdef int at = FIELDS[field]
         return atomic_load(self.line(True, index) + at)
 
@@ -203,6 +207,8 @@ cdef class SharedPage:
 
     def total(self, str field):
         """The sum of a figure over all processes. O(processes)."""
+        if field == PLAIN_MEMORY:
+            return self.total("used_memory") + self.compression_saving()
         cdef int at = FIELDS[field]
         return page_sum(self, <ProcessField>at)
 
@@ -211,15 +217,10 @@ cdef class SharedPage:
         self.line(True, index)      # checks the index
         atomic_store(compression_savings(self) + index, saved)
 
-    def compression_saving(self, int index=-1):
-        """What the data takes beyond used_memory in a file or a copy; -1: of all shards."""
+    def compression_saving(self):
+        """The bytes that compressed strings save all shards. O(shards)."""
         cdef int i
-        return sum([atomic_load(compression_savings(self) + i)
-                    for i in range(page_shards(self)) if index in (i, -1)])
-
-    def plain_bytes(self):
-        """The sum of used_memory if no string were compressed. O(processes)."""
-        return self.total("used_memory") + self.compression_saving()
+        return sum([atomic_load(compression_savings(self) + i) for i in range(page_shards(self))])
 
     def set_database_sizes(self, int index, sizes):
         """Publish (database, keys, bytes) for each of a shard's databases that has keys."""

@@ -82,7 +82,7 @@ class Replicator(Worker):
             self._settle,
             self._replicas_changed,
             self.lag,
-            SpillDisk(self.settings, boot.page.plain_bytes),
+            SpillDisk(self.settings, lambda: boot.page.total("plain_memory")),
         )
         self.replicas.stats = before.stats
         self.replicas.follower_seen_ms = before.follower_seen_ms

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from shardctl.assess.compression import CompressionGain, estimate_gain
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
 from shardctl.common.status import parse_commands, parse_info, parse_keyspace
+from shardctl.migrate.compression import CompressionGain, estimate_gain
 from shardctl.migrate.search import definitions
 
 CAPTURE_BYTES_MAX: Final = 64 << 20
@@ -99,11 +99,5 @@ def sample_server(target: Target, seconds: float) -> tuple[Statistics, bytes]:
     with Monitor(target) as monitor:
         indexes = [command for _, command in definitions(monitor) if command]
         statistics, data = monitor.statistics(), monitor.capture(seconds)
-    gain = None
-    # This comes last, so that its reads are not taken for the workload's.
-    with (
-        contextlib.suppress(ServerError, ProtocolError, OSError),
-        Client(target, exact=True) as client,
-    ):
-        gain = estimate_gain(client)
+    gain = estimate_gain(target)  # last, so that its reads are not taken for the workload's
     return replace(statistics, indexes=indexes, compression=gain), data

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from protocol.commands import CommandTable
 from protocol.settings.key_groups import BUILT_IN, NO_GROUPS
 from router.table import full_table
-from shardctl.assess.compression import CompressionGain
 from shardctl.assess.live import Statistics
 from shardctl.assess.monitor import Capture
 from shardctl.assess.profile import Profile
 from shardctl.assess.verdict import Spanning, Verdict, fixed_shards, judge, spanning
 from shardctl.diagnosis.rules import recommend
+from shardctl.migrate.compression import CompressionGain
 
 
 class NoCommands(Exception):

@@ -10,7 +10,9 @@ from shardctl.common.caches import Room, counted_bytes
 from shardctl.common.render import human
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate.budget import MORE_MEMORY, measure
+from shardctl.migrate.compression import estimate_gain
 from shardctl.migrate.servers import Server
+from shardctl.migrate.settings import COMPRESSION
 
 SAMPLED_KEYS: Final = 1000
 NOT_DATA: Final = ("used_memory_startup", "mem_clients_normal", "mem_replication_backlog")
@@ -27,7 +29,9 @@ def findings(
 ) -> Iterator[Finding]:
     """`copied` has the settings that the target will get. The sizes are the source's."""
     room = _empty_room(target, copied)
-    sizes = [_data_bytes(source) for source in sources]
+    own = target.optional("CONFIG", "GET", COMPRESSION) or ["no"]
+    compresses = copied.get(COMPRESSION, own[-1]) == "yes"
+    sizes = [_data_bytes(source, compresses=compresses) for source in sources]
     used, cached = sum(sizes), 0
     if used <= min(room.limit, room.capacity or room.limit):
         return
@@ -72,10 +76,15 @@ def _empty_room(target: Server, copied: Mapping[str, str]) -> Room:
     return Room.of(info)
 
 
-def _data_bytes(source: Server) -> int:
+def _data_bytes(source: Server, *, compresses: bool) -> int:
+    """Estimate the source's data on a target that `compresses` strings, or does not."""
     info = source.optional_info("memory")
     others = 0 if "mem_cached" in info else sum(int(info.get(name, 0)) for name in NOT_DATA)
-    return max(counted_bytes(info) - others, 0)
+    saved = int(info.get("compressed_strings_plain_bytes", 0))
+    saved -= int(info.get("compressed_strings_stored_bytes", 0))
+    plain = max(counted_bytes(info) - others + saved, 0)
+    gain = estimate_gain(source.target) if compresses else None
+    return int(plain / gain.ratio) if gain else plain
 
 
 def _evictable_share(source: Server, room: Room) -> float:

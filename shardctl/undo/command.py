@@ -195,15 +195,17 @@ def _load(
         if client.call("ROLE")[0] != "master":
             refuse(f"{target} is not a primary. Connect to the primary, or to a primary-port.")
         now, _ = read_mark(client)
+        setting = client.optional("CONFIG", "GET", "compress-strings") or ["no"]
+    load = partial(Dataset, before_flush=before_flush, compresses=setting[-1] == "yes")
     with failing_as("Undo"), scratch_directory() as scratch:
         if flush is not None:
             archive = Archive(open_store(source))
-            dataset = Dataset(archive, scratch, mark := mark_after(archive, flush), before_flush)
+            dataset = load(archive, scratch, mark := mark_after(archive, flush))
             if dataset.point.flush_offset != mark.offset:
                 refuse(f"Undo failed: the backup has no flush {flush!r}. See undo --list")
             return dataset
         origin = _catch_up(source, now, second, wait) if is_archive(source) else source
-        return Dataset(origin, scratch, second, before_flush)
+        return load(origin, scratch, second)
 
 
 def _targets(dataset: Dataset, into_db: tuple[str, ...]) -> dict[int, int]:
@@ -245,7 +247,8 @@ def _restore(
         lost_receipts += take_receipts(Values(dataset.context, database))
     dataset.databases = list(filter(dataset.keyspace.size, dataset.databases))
     reserved, targets = dataset.databases, _targets(dataset, into_db)
-    pairs = [(Values(dataset.context, one), into) for one, into in targets.items()]
+    values = partial(Values, dataset.context, compresses=dataset.compresses)
+    pairs = [(values(one), into) for one, into in targets.items()]
     operation, result = Operation(dataset.point.id, pairs, reserved, policy), Result()
     with Client(target, exact=True) as client:
         _clear_interrupted(client, policy)

@@ -98,7 +98,7 @@ class Transfer:
         self.replaced = {key: size for key, size in self.replaced.items() if key not in keys}
 
     def memory(self, key: bytes) -> int:
-        return self.values.size(key) + KEY_OVERHEAD_BYTES
+        return self.values.memory(key) + KEY_OVERHEAD_BYTES
 
 
 def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list[bytes]]:

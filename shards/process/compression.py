@@ -52,7 +52,11 @@ class Compression:
             logger.warning(
                 "%s is off. Compressed strings stay so until they are written, but after a "
                 "restart, or on a new replica, the data needs %d MB instead of %d MB",
-                *(DIRECTIVE, self._page.plain_bytes() // MB, self._page.total("used_memory") // MB),
+                *(
+                    DIRECTIVE,
+                    self._page.total("plain_memory") // MB,
+                    self._page.total("used_memory") // MB,
+                ),
             )
 
     def has_room(self, size: int) -> bool:

@@ -134,7 +134,7 @@ def test_a_full_server_is_backed_up_restored_and_undone(own_server, tmp_path):
     server, archive = own_server(extra=(*ON, *LIMITED)), tmp_path / "archive"
     archive.mkdir()
     fill(server)
-    call(server, "DEL", *(f"page:{number}" for number in range(1, 500)))  # undo needs a margin
+    call(server, "DEL", *(f"page:{number}" for number in range(1, 100)))  # it was above maxmemory
     digest = call(server, "DEBUG", "DIGEST")
     with following(server.port, archive, tmp_path):
         covered_second(archive)
@@ -323,6 +323,24 @@ def test_assess_predicts_the_gain(own_server, oracle):
     assert (found["sampled_keys"], found["compressible_keys"]) == (1000, 750)
     assert found["ratio"] == pytest.approx((900 * 10_000 + 300 * 3000) / data, rel=0.15)
     assert "times as many keys" in shardctl(oracle, "assess", "--seconds", 0.1).stdout
+
+
+def test_migrate_counts_the_data_as_the_target_will_store_it(own_server, oracle):
+    source, target = own_server(extra=(*ON, *PROMPT)), own_server(extra=LIMITED)
+    for server in source, oracle:
+        with server.client(60) as client:
+            client.pipeline(("SET", number, page(50 * number + 1)) for number in range(2000))
+
+    def migrate(server, *options):
+        return shardctl(target, "migrate", "--from", f"127.0.0.1:{server.port}", *options)
+
+    for server in source, oracle:
+        assert "that the target cannot evict" in migrate(server, "--check").stdout
+    call(target, "CONFIG", "SET", "compress-strings", "yes")
+    for server in source, oracle:
+        assert "that the target cannot evict" not in migrate(server, "--check").stdout
+    assert migrate(source, "--yes").returncode == 0
+    assert_fits(target, call(oracle, "DEBUG", "DIGEST"))
 
 
 @pytest.mark.distributed

@@ -156,7 +156,10 @@ class SimSupervisor:
 
     def figure(self, shard: int, name: str) -> int:
         """Return the shard's stat `name`, which a real router reads from shared memory."""
-        return int(getattr(self.world.shards[shard].keyspace, name))
+        keyspace = self.world.shards[shard].keyspace
+        if name == "plain_memory":
+            return keyspace.used_memory + keyspace.compression_saving
+        return int(getattr(keyspace, name))
 
     async def ask(self, children: Sequence[Child], message: ToChild, _: float = 0) -> list[Any]:
         asked = [child.link.start_request(message) for child in children if child.link]

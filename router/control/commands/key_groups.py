@@ -64,7 +64,7 @@ async def shardis_key_groups(
     if active_groups().learned and not acl.shows_key_names(call.caller.get("user")):
         raise CommandError(b"NOPERM learned key groups need permission to SCAN and read all keys")
     used = supervisor.plan.page.total("used_memory")
-    plain = supervisor.plan.page.plain_bytes()  # the data files are rarely larger than this
+    plain = supervisor.plan.page.total("plain_memory")  # the data files are rarely larger than this
     directory, needed = Path(config["dir"]), plain
     # Converting the AOFs needs room for both the temporary RDB files and the new base files.
     if config["appendonly"]:

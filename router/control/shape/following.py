@@ -97,7 +97,7 @@ class Following:
         Rules that an operator set on this replica are kept. Return None if nothing would change, or
         if the key groups cannot be changed now.
         """
-        is_small = self._supervisor.plan.page.plain_bytes() <= REGROUP_BYTES_MAX
+        is_small = self._supervisor.plan.page.total("plain_memory") <= REGROUP_BYTES_MAX
         if self._regrouping.may_learn and (is_small or self._reshaper.shards == 1):
             with contextlib.suppress(ValueError):  # too many rules
                 groups = active_groups().with_learned(rules.rules)

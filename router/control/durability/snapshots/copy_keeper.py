@@ -119,7 +119,7 @@ class CopyKeeper:
         try:
             while await DATA_DISK.run(total_bytes, paths) <= INLINE_BYTES_MAX:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS * 2)
-            memory = self._supervisor.plan.page.plain_bytes()
+            memory = self._supervisor.plan.page.total("plain_memory")
             usage = await DATA_DISK.run(shutil.disk_usage, directory)
             # The shards' files are still growing, so their size is estimated from the memory.
             if usage.free >= memory + snapshot_disk_bytes(memory):

@@ -265,7 +265,8 @@ class Limits:
     @property
     def _plain(self) -> int:
         """The size of the data in files, where no string is compressed."""
-        return self._used + self._supervisor.plan.page.compression_saving()
+        page = self._supervisor.plan.page
+        return sum(page.shard(shard.index, "plain_memory") for shard in self._supervisor.shards)
 
     @property
     def _tolerated(self) -> int:

@@ -357,8 +357,7 @@ class SlotMover:
 
     async def _batch(self, job: Job, source: int, slots: list[int]) -> int:
         """Return how many of the leading `slots`, all on shard `source`, form the next batch."""
-        page = self._supervisor.plan.page
-        used = page.shard(source, "used_memory") + page.compression_saving(source)
+        used = self._supervisor.plan.page.shard(source, "plain_memory")
         is_small, rate = used <= SMALL_SHARD_BYTES, job.bytes_per_second
         if not (is_small or rate):
             return SLOTS_AT_ONCE

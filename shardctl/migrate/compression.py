@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from protocol.settings.words import bytes_of
-from shardctl.common.client import Client, ServerError
+from shardctl.common.client import Client, ProtocolError, ServerError, Target
 from shardctl.common.render import human
 from shardctl.common.status import take_keyspace
-from shards.memory.compression import stored_length
 
 SAMPLE_KEYS: Final = 1000
 BATCH_KEYS: Final = 50
@@ -50,11 +49,20 @@ class _Sums:
     read: int = 0
 
 
-def estimate_gain(client: Client) -> CompressionGain | None:
+def estimate_gain(target: Target) -> CompressionGain | None:
     """Read random keys, from each database in proportion to its size, and compress the strings.
 
-    Return None if no key can be read. Raises ServerError, ProtocolError, OSError.
+    Return None if no key can be read.
     """
+    with (
+        contextlib.suppress(ServerError, ProtocolError, OSError, ImportError),
+        Client(target, exact=True) as client,
+    ):
+        return _estimate(client)
+    return None
+
+
+def _estimate(client: Client) -> CompressionGain | None:
     sizes = {str(number): one.get("keys", 0) for number, one in take_keyspace(client).items()}
     total, sums = sum(sizes.values()), _Sums()
     if not total:
@@ -81,6 +89,8 @@ def estimate_gain(client: Client) -> CompressionGain | None:
 
 def _sample(client: Client, count: int, sums: _Sums) -> None:
     """Add `count` random keys of the selected database. Raises ServerError if that is refused."""
+    from shards.memory.compression import stored_length  # only this needs the compiled extensions
+
     keys = [key for key in client.call_all([["RANDOMKEY"]] * count) if isinstance(key, str)]
     for key, length in zip(keys, client.call_all([["STRLEN", key] for key in keys]), strict=True):
         saved = 0
