@@ -134,7 +134,7 @@ def test_a_full_server_is_backed_up_restored_and_undone(own_server, tmp_path):
     server, archive = own_server(extra=(*ON, *LIMITED)), tmp_path / "archive"
     archive.mkdir()
     fill(server)
-    call(server, "DEL", *(f"page:{number}" for number in range(1, 100)))  # it was above maxmemory
+    call(server, "DEL", *(f"page:{number}" for number in range(1, 400)))  # staged keys are longer
     digest = call(server, "DEBUG", "DIGEST")
     with following(server.port, archive, tmp_path):
         covered_second(archive)
