@@ -84,7 +84,7 @@ class Compression:
     def _used_bytes(self) -> int:
         """The memory of all shards' data. The page's figure for this shard may be a batch old."""
         field = "limited_memory"
-        others = self._page.total(field) - self._page.shard(self._index, field)
+        others: int = self._page.total(field) - self._page.shard(self._index, field)
         return others + self._keyspace.used_memory
 
     def _explain_overflow(self) -> None:
