@@ -8,7 +8,8 @@ import os
 
 from protocol.zstd_library import library_paths
 
-from libc.stdint cimport uint8_t, uint32_t
+from libc.math cimport M_LN2, log2
+from libc.stdint cimport uint8_t, uint16_t, uint32_t
 from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
@@ -37,11 +38,11 @@ cdef enum:
     REPEATS_LEVEL = -8          # finds repeated runs, and skips the entropy coder
     FRAME_BYTES_MAX = 128       # what a frame adds to COMPRESSED_BYTES_MAX that do not compress
     KEPT_BYTES_MAX = 128 << 10  # of a scratch buffer, by `trim_buffers`
-    PROBED_BYTES_MIN = 1024
-    PROBE_RUNS = 16
+    PROBE_RUNS = 32
     PROBE_RUN_BYTES = 16
-    # Among 256 random bytes, 162 +- 5 are distinct. At 7 bits of entropy each, about 110 are.
-    NOISE_DISTINCT_MIN = 144
+    PROBE_BYTES = PROBE_RUNS * PROBE_RUN_BYTES
+    TRIAL_WINDOWS = 4
+    TRIAL_BYTES = 32 << 10
 
 ctypedef void *(*create_f)() noexcept nogil
 ctypedef size_t (*compress_f)(void *, void *, size_t, const void *, size_t, int) noexcept nogil
@@ -53,6 +54,13 @@ cdef compress_f zstd_compress = NULL
 cdef decompress_f zstd_decompress = NULL
 cdef bint is_loaded = False
 cdef bint is_missing = False
+
+# What a byte value adds to the entropy of a probe, by how often it occurs there. The last term is
+# Miller and Madow's correction for a small sample.
+cdef float BITS_BY_COUNT[PROBE_BYTES + 1]
+cdef int count
+for count in range(1, PROBE_BYTES + 1):
+    BITS_BY_COUNT[count] = count * log2(<double>PROBE_BYTES / count) + 0.5 / M_LN2
 
 
 cpdef bint load_library() noexcept:
@@ -99,36 +107,54 @@ cdef inline char *scratch(Buffer *buffer, size_t n) noexcept nogil:
     return buffer_reserve(buffer, n)
 
 
-cdef bint looks_random(const uint8_t *data, size_t n) noexcept nogil:
-    """Whether samples from all over a string have the byte distribution of compressed data."""
-    cdef uint8_t seen[256]
+cdef bint has_high_entropy(const uint8_t *data, size_t n) noexcept nogil:
+    """Whether samples from all over a string say that coding its bytes cannot save an eighth."""
+    cdef uint16_t counts[256]
     cdef size_t run, i, stride = (n - PROBE_RUN_BYTES) // (PROBE_RUNS - 1)
-    cdef uint32_t distinct = 0
-    memset(seen, 0, sizeof(seen))
+    cdef float bits = 0
+    memset(counts, 0, sizeof(counts))
     for run in range(<size_t>PROBE_RUNS):
         for i in range(<size_t>PROBE_RUN_BYTES):
-            seen[data[run * stride + i]] = 1
-    for i in range(sizeof(seen)):
-        distinct += seen[i]
-    return distinct >= NOISE_DISTINCT_MIN
+            counts[data[run * stride + i]] += 1
+    for i in range(256):
+        bits += BITS_BY_COUNT[counts[i]]
+    return bits > 7 * PROBE_BYTES
+
+
+cdef size_t compress_frame(const char *data, size_t n, int level) noexcept nogil:
+    """Write a frame to the scratch buffer, after room for the length. Return its size.
+
+    After an error, that is more than n + FRAME_BYTES_MAX.
+    """
+    cdef Workspace *space = workspace()
+    cdef size_t limit = n + FRAME_BYTES_MAX
+    if unlikely(space.compressor == NULL):
+        space.compressor = created(create_compressor)
+    cdef char *frame = scratch(&space.stored, LENGTH_BYTES + limit) + LENGTH_BYTES
+    return min(zstd_compress(space.compressor, frame, limit, data, n, level), limit + 1)
+
+
+cdef bint has_repeats(const char *data, size_t n) noexcept nogil:
+    """Whether a quick search for repeated runs saves a sixteenth. It samples a long string."""
+    cdef size_t i, stored = 0, windows = 1 if n <= TRIAL_WINDOWS * TRIAL_BYTES else TRIAL_WINDOWS
+    cdef size_t window = n if windows == 1 else TRIAL_BYTES
+    for i in range(windows):
+        stored += compress_frame(
+            data + (n - window) * i // (TRIAL_WINDOWS - 1), window, REPEATS_LEVEL)
+    return stored <= windows * (window - window // 16)
 
 
 cdef const char *compress_to_scratch(const char *data, size_t n, bint forced,
                                      size_t *stored_bytes) noexcept nogil:
-    cdef Workspace *space = workspace()
-    cdef size_t limit = n + LENGTH_BYTES + FRAME_BYTES_MAX
-    cdef int level = LEVEL
     if n > COMPRESSED_BYTES_MAX or not (likely(is_loaded) or load_with_gil()):
         return NULL
-    if unlikely(space.compressor == NULL):
-        space.compressor = created(create_compressor)
-    if n >= PROBED_BYTES_MIN and looks_random(<const uint8_t *>data, n):
-        level = REPEATS_LEVEL
-    cdef char *stored = scratch(&space.stored, limit)
-    cdef size_t frame = zstd_compress(
-        space.compressor, stored + LENGTH_BYTES, limit - LENGTH_BYTES, data, n, level)
-    # An error code is a huge number.
-    if frame > limit or (not forced and LENGTH_BYTES + frame > n - n // 8):
+    # Images, archives and arrays of floats would cost as much as text, and gain nothing.
+    if (not forced and n >= PROBE_BYTES and has_high_entropy(<const uint8_t *>data, n)
+            and not has_repeats(data, n)):
+        return NULL
+    cdef size_t frame = compress_frame(data, n, LEVEL)
+    cdef char *stored = workspace().stored.data
+    if frame > n + FRAME_BYTES_MAX or (not forced and LENGTH_BYTES + frame > n - n // 8):
         return NULL
     store32(stored, <uint32_t>n)
     stored_bytes[0] = LENGTH_BYTES + frame

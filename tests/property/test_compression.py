@@ -112,6 +112,9 @@ def test_no_reply_depends_on_compression(seed):
         (Random(0).randbytes(7100) + bytes(900), False),
         (Random(0).randbytes(6800) + bytes(1200), True),
         (Random(0).randbytes(1000) * 8, True),
+        (Random(0).randbytes(10_000) * 50, True),
+        (Random(0).randbytes(300_000) + PAGE * 6, True),
+        (Random(0).randbytes(500_000), False),
     ],
     ids=lambda one: len(one) if isinstance(one, bytes) else one,
 )

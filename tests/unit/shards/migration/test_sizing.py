@@ -47,7 +47,7 @@ def test_a_key_may_be_replaced_while_it_is_searched(change):
     next(search), next(search)
     side.call("DEL", "k")
     side.call(*change)
-    assert list(search) == [(0, 0, 0, 0, 0)]
+    assert list(search) == [(0, 0, 0, 0, 0, 0)]
 
 
 def test_the_pending_entries_of_a_stream_are_one_piece():
