@@ -27,6 +27,15 @@ QUIET_SECONDS: Final = 1.0
 """A cache has reached its size after this long without an eviction."""
 
 
+def await_sync_buffers(target: Server) -> None:
+    """Wait while they may be why a cache would have to shrink once it is promoted."""
+    deadline = time.monotonic() + SETTLE_SECONDS
+    while (room := Room.of(target.info("memory"))).evicted() and time.monotonic() < deadline:
+        if room.capacity == room.maxmemory:
+            return
+        time.sleep(POLL_SECONDS)
+
+
 def announce_eviction(target: Server, report: Report) -> None:
     """Say how much of the copied data the target cannot keep, before the operator decides."""
     if size := Room.of(target.info("memory")).evicted():
@@ -75,12 +84,12 @@ class Completion:
 
     def _refusal(self) -> str:
         memory = self._target.info("memory")
-        if memory.get("mem_keys_exceed_limit") == "1":  # it has stopped enforcing that limit
-            return f"The target's data and processes exceed its memory-limit. {MORE_MEMORY}"
         room = Room.of(memory)
         can_shrink = room.is_cache() and room.capacity > room.protected
         if memory.get("mem_refusing_writes") == "1" and not can_shrink:
             return f"The data fills the target, so it may reject writes. {MORE_MEMORY}"
+        if memory.get("mem_keys_exceed_limit") == "1":  # it has stopped enforcing that limit
+            return f"The target's data and processes exceed its memory-limit. {MORE_MEMORY}"
         return ""
 
     def _await_eviction(self) -> None:

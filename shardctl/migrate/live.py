@@ -12,7 +12,7 @@ from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate import group, role
-from shardctl.migrate.completion import Completion, announce_eviction
+from shardctl.migrate.completion import Completion, announce_eviction, await_sync_buffers
 from shardctl.migrate.cutover import FenceError, cut_over
 from shardctl.migrate.record import Record, has_own_data
 from shardctl.migrate.report import Report
@@ -125,6 +125,7 @@ class LiveMigration:
         self.on_synced()
         busy = self._verify(link)
         with Server(self.target) as target:
+            await_sync_buffers(target)
             announce_eviction(target, self.report)
         declined = "The target remains a replica. Run this command again to cut over."
         if self.relay_host:

@@ -150,7 +150,7 @@ def test_a_target_that_cannot_save_is_not_done(source):
 
 
 @pytest.mark.fresh_interpreter
-@pytest.mark.parametrize(("keys", "fits"), [(1000, True), (1900, False)])
+@pytest.mark.parametrize(("keys", "fits"), [(1000, True), (1500, False)])
 def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, fits):
     run(source, f"DEBUG POPULATE {keys} key 100000")
     with running(*SMALL, *OVERSIZED, shards=1) as target:
@@ -161,7 +161,11 @@ def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, fits):
 @pytest.mark.parametrize(
     ("keys", "expiring", "kept"), [(900, 900, 900), (1400, 1400, 1100), (1100, 70, 1100)]
 )
-def test_a_cache_is_promoted_and_evicts_what_does_not_fit(source, keys, expiring, kept):
+def test_a_cache_is_promoted_and_evicts_what_does_not_fit(
+    source, monkeypatch, keys, expiring, kept
+):
+    if kept < keys:
+        monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 3)
     run(source, f"DEBUG POPULATE {keys} key 100000")
     with source.client() as client:
         client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(expiring))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 
 import pytest
 
@@ -41,6 +42,19 @@ def test_stalled_subscribers_leave_little_in_the_kernel(own_server: Start, limit
         until(lambda: int(info(server, "memory")["mem_held_clients"]) > unsent_bytes(server) > MIB)
         assert max(peak, unsent_bytes(server)) < budget + len(clients) * UNBUDGETED_BYTES
         assert clients[0].read_replies(40) == [encode("message", "c", message)] * 40
+
+
+def test_the_output_in_unix_sockets_is_limited_and_counted(own_server: Start) -> None:
+    server = own_server(shards=1, workers=1, transport="unix", extra=("--memory-limit", "150mb"))
+    message = NOISE[:50_000]
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(subscribe(server)) for _ in range(200)]
+        for _ in range(10):
+            call(server, "PUBLISH", "c", message)
+        unread = sum(len(one.socket.recv(MIB, socket.MSG_PEEK)) for one in clients)
+        assert MIB < unread < 20 * MIB  # 40 MB without a limit
+        until(lambda: int(info(server, "memory")["mem_held_clients"]) > unread)
+        assert clients[0].read_replies(10) == [encode("message", "c", message)] * 10
 
 
 @pytest.mark.parametrize("limit", ["0", "512mb", "256mb"])

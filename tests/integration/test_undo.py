@@ -957,7 +957,8 @@ def test_a_cache_that_does_not_fit_keeps_no_job_from_coming_back(
         restored = sum(scene.databases().values()) - len(jobs)
         assert len(scene.client.keys("job:*")) == len(jobs)
         assert 100 < restored < len(pages)
-        assert f"Left out {len(pages) - restored} evictable keys" in text
+        lost = re.findall(r"(?:Left out|server evicted) (\d+)", text)
+        assert sum(map(int, lost)) == len(pages) - restored
 
 
 @pytest.mark.fresh_interpreter

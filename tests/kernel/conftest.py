@@ -26,3 +26,8 @@ def machine() -> Iterator[Machine]:
         guest = Machine(Path(folder))
         yield guest
         guest.cut_power()
+
+
+@pytest.fixture(params=[False, True], ids=["cache database", "plain cache"])
+def is_plain(request: pytest.FixtureRequest) -> bool:
+    return request.param

@@ -19,18 +19,21 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient, bulk, encode, parse
 
 QUEUES = 8
+MAXMEMORY = {(256, False): 79, (256, True): 124, (512, False): 284, (512, True): 329}
+"""In MiB, by the limit and whether the cache is plain."""
 
 
-def start_full(megabytes: int) -> None:
-    service.start(megabytes)
-    with surviving():
+def start_full(megabytes: int, is_plain: bool) -> None:
+    service.start(megabytes, is_plain=is_plain)
+    until(lambda: info("memory")["maxmemory"] == MAXMEMORY[megabytes, is_plain] * MIB)
+    with surviving(keeps=0.9):
         service.fill()
 
 
-def save_and_rewrite() -> None:
-    start_full(256)
+def save_and_rewrite(is_plain: bool) -> None:
+    start_full(256, is_plain)
     before = info("persistence")
-    with surviving(), service.repeating(service.trickle):
+    with surviving(keeps=0.85), service.repeating(service.trickle):
         for command in "BGSAVE", "BGREWRITEAOF":
             until(lambda command=command: call(command).startswith(b"+"))
             service.wait_for_saves()
@@ -39,21 +42,24 @@ def save_and_rewrite() -> None:
     assert all(after[name] > before[name] for name in ("rdb_saves", "aof_rewrites")), after
 
 
-def subscribers_stall(count: int) -> None:
-    start_full(256)
+def subscribers_stall(is_plain: bool, count: int, is_local: bool) -> None:
+    """A Unix socket's output is the cgroup's `kernel` memory, and not `sock`."""
+    start_full(256, is_plain)
+    path, kind = (service.SOCKET, "kernel") if is_local else ("", "sock")
     with contextlib.ExitStack() as stack:
-        reader, *stalled = (stack.enter_context(connect()) for _ in range(count + 1))
+        clients = (RespClient(service.PORT, timeout=600, path=path) for _ in range(count + 1))
+        reader, *stalled = map(stack.enter_context, clients)
         for client in reader, *stalled:
             client.call("SUBSCRIBE", "news")
-        with surviving() as peaks, service.repeating(service.trickle):
+        with surviving(keeps=0.85) as peaks, service.repeating(service.trickle):
             for _ in range(20):
                 call("PUBLISH", "news", PAGE)
                 assert reader.read_reply() == encode("message", "news", PAGE)
             time.sleep(5)
             memory, stats = info("memory"), info("stats")
         print(f"{stats['evicted_clients']} dropped, {memory['mem_held_clients']} bytes counted")
-        assert peaks["sock"] < 40, peaks
-        assert stats["evicted_clients"] or memory["mem_held_clients"] > peaks["sock"] * MIB // 2
+        assert peaks[kind] < 40, peaks
+        assert stats["evicted_clients"] or memory["mem_held_clients"] > peaks[kind] * MIB // 2
         assert reader.call("PING") == encode("pong", "")
 
 
@@ -66,23 +72,23 @@ def subscribers_stall_with_room(count: int) -> None:
     with contextlib.ExitStack() as stack:
         for _ in range(count):
             stack.enter_context(connect()).call("SUBSCRIBE", "news")
-        with surviving():
+        with surviving(keeps=0):
             for _ in range(40):
                 call("PUBLISH", "news", PAGE)
 
 
-def crowd_writes(count: int, size: int) -> None:
+def crowd_writes(is_plain: bool, count: int, size: int) -> None:
     """It does so twice, because the kernel enlarges the buffers of sockets that were busy."""
 
     def write(client: RespClient) -> bytes:
         return client.call("SET", f"page:{next(NUMBERS)}", value)[:4]
 
-    start_full(256)
+    start_full(256, is_plain)
     value = NOISE[:size]
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(count) as pool:
         clients = [stack.enter_context(connect(1)) for _ in range(count)]
         for _ in range(2):
-            with surviving(may_refuse=True):
+            with surviving(keeps=0.6, may_refuse=True):
                 replies = Counter(pool.map(write, clients))
             print(replies)
             assert {b"+OK\r"} <= replies.keys() <= {b"+OK\r", b"-OOM"}, replies
@@ -96,7 +102,7 @@ def limit_is_raised() -> None:
     for _ in range(55):
         assert call("RPUSH", f"queue:{next(NUMBERS)}", *[PAGE] * 20) == b":20\r\n"
     seen = [info("memory")["maxmemory"]]
-    with service.two_processors(), surviving():
+    with service.two_processors(), surviving(keeps=50 / 652):
         service.set_limit(1024)
         until(lambda: seen.append(info("memory")["maxmemory"]) or seen[-1] > 600 * MIB)
     assert seen == sorted(seen), set(seen)
@@ -126,6 +132,13 @@ def split() -> None:
     until(lambda: not re.search(rb'"(waiting|moving)"', call("SHARDIS", "MOVES")))
 
 
+def merge() -> None:
+    """Return to one shard, for the next test."""
+    assert call("FLUSHALL", "SYNC") == OK
+    until(lambda: call("CONFIG", "SET", "shards", 1) == OK)
+    until(lambda: (now := info("shards"))["shards"] == 1 and not now["shape_resizing"])
+
+
 def write_until_the_power_fails() -> Iterator[int]:
     """Yield the number of each acknowledged transaction. They span two shards and AOF rewrites."""
     service.start(1024)
@@ -151,15 +164,15 @@ def recover(acknowledged: int) -> None:
     assert call("SET", "key", 1) == OK
 
 
-def sync_when_full(megabytes: int) -> None:
+def sync_when_full(is_plain: bool, megabytes: int) -> None:
     """The replica runs outside the limit."""
-    start_full(megabytes)
+    start_full(megabytes, is_plain)
     port, syncs = service.PORT + 1, info("stats")["sync_full"]
     options = f"--port {port} --shards 1 --io-workers 1 --replicaof 127.0.0.1 {service.PORT}"
     command = "/opt/shardis/bin/shardis-server", *options.split(), "--save", ""
     with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder) as replica:
         try:
-            with surviving(), service.repeating(service.trickle):
+            with surviving(keeps=0.75), service.repeating(service.trickle):
                 until(lambda: info("replication", port)["master_link_status"] == "up")
             until(lambda: info("keyspace", port) == info("keyspace"))
             assert info("stats")["sync_full"] == syncs + 1
@@ -167,17 +180,25 @@ def sync_when_full(megabytes: int) -> None:
             replica.terminate()
 
 
-def split_when_full(megabytes: int) -> None:
-    service.start(megabytes)
-    until(lambda: info("memory")["maxmemory"] > megabytes * MIB // 2)  # it follows the limit
-    start_full(megabytes)
+def upgrade_when_full(is_plain: bool, megabytes: int) -> None:
+    start_full(megabytes, is_plain)
+    old, kills = service.unit_property("MainPID"), service.figures(Path("/proc/vmstat"))["oom_kill"]
+    service.shell("/opt/shardis/bin/shardctl --timeout 1200 upgrade")
+    until(lambda: not Path("/proc", old).exists())
+    assert service.figures(Path("/proc/vmstat"))["oom_kill"] == kills
+    with surviving(keeps=0.75):
+        service.trickle()
+
+
+def split_when_full(is_plain: bool, megabytes: int) -> None:
+    start_full(megabytes, is_plain)
 
     def report() -> None:
         memory = info("memory")
         print(memory["mem_pressure"], memory["mem_free"] // MIB, call("SHARDIS", "MOVES")[:400])
         time.sleep(2)
 
-    with surviving(), service.repeating(service.trickle, report):
+    with surviving(keeps=0.85), service.repeating(service.trickle, report):
         split()
     print(info("shards"))
     keys = re.findall(rb"shard\d+:.*?\bkeys=(\d+)", call("INFO", "shards"))

@@ -23,6 +23,7 @@ PORT = 6379
 SOURCE = Path("/opt/source")
 CONFIG = Path("/etc/shardis/shardis.conf")
 CGROUP = Path("/sys/fs/cgroup/system.slice/shardis.service")
+SOCKET = "/var/lib/shardis/shardis.sock"
 NOISE = random.Random(0).randbytes(MIB)
 PAGE = NOISE[:50_000]
 NUMBERS = itertools.count()
@@ -61,12 +62,16 @@ def two_processors() -> Iterator[None]:
         online.write_text("0")
 
 
-def start(megabytes: int) -> None:
-    """Make sure that the server runs in this limit. At first, follow deploy/README.md."""
+def start(megabytes: int, *, is_plain: bool = False) -> None:
+    """Make sure that the server runs in this limit. At first, follow deploy/README.md.
+
+    With `is_plain`, it has no cache database, and so takes the larger `maxmemory` of a plain cache.
+    """
     if not CONFIG.exists():
         steps = re.search(r"(?ms)^cd deploy$.*?(?=^```)", (SOURCE / "deploy/README.md").read_text())
         install, enable = steps[0].strip().rsplit("\n", 1)
         shell(f"{install}\ncat ../examples/cache_and_queue.conf >>{CONFIG}")
+        shell(f"echo unixsocket {SOCKET} >>{CONFIG}")
         set_limit(megabytes)
         shell(enable)
     else:
@@ -76,6 +81,8 @@ def start(megabytes: int) -> None:
         if is_running:  # an earlier test may have got a shard killed
             until(lambda: call("SET", "key", 1) == OK)
     assert call("PING") == b"+PONG\r\n"  # the unit is ready only once the data is loaded
+    policy, caches = ("allkeys-lru", "") if is_plain else ("noeviction", "allkeys-density 1")
+    assert call("CONFIG", "SET", "maxmemory-policy", policy, "cache-databases", caches) == OK
 
 
 def connect(database: int = 0, port: int = PORT) -> RespClient:
@@ -142,9 +149,10 @@ def repeating(*steps: Callable[[], object]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def surviving(*, may_refuse: bool = False) -> Iterator[Counter[str]]:
+def surviving(*, keeps: float, may_refuse: bool = False) -> Iterator[Counter[str]]:
     """Queue jobs during the block. None may be lost, and the kernel may kill no process.
 
+    Afterwards, the keys must still take the share `keeps` of `maxmemory`.
     Yields the peaks of the cgroup's memory.stat, in MiB.
     """
     kills = figures(Path("/proc/vmstat"))["oom_kill"]
@@ -153,7 +161,7 @@ def surviving(*, may_refuse: bool = False) -> Iterator[Counter[str]]:
     def sample() -> None:
         stat = figures(CGROUP / "memory.stat")
         stat["unreclaimable"] = stat["anon"] + stat["sock"] + stat["shmem"]
-        for name in "unreclaimable", "anon", "sock", "file_dirty":
+        for name in "unreclaimable", "anon", "sock", "kernel", "file_dirty":
             peaks[name] = max(peaks[name], stat[name] // MIB)
         time.sleep(0.2)
 
@@ -169,4 +177,8 @@ def surviving(*, may_refuse: bool = False) -> Iterator[Counter[str]]:
         print(f"peaks in MiB: {dict(peaks)}; {len(refused)} of {len(replies)} jobs refused")
         assert figures(Path("/proc/vmstat"))["oom_kill"] == kills, "the kernel has killed a process"
     assert all(may_refuse and one.startswith(b"-OOM") for one in refused), refused[0]
-    assert call("LLEN", queue) == integer(len(replies) - len(refused))
+    memory = info("memory")
+    if memory["cache_databases"]:  # a plain cache may evict the queue
+        assert call("LLEN", queue) == integer(len(replies) - len(refused))
+    print(f"the keys take {memory['used_memory'] // MIB} of {memory['maxmemory'] // MIB} MiB")
+    assert memory["used_memory"] >= keeps * memory["maxmemory"]

@@ -12,16 +12,20 @@ from tests.kernel.machine import Machine
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 
-def test_a_full_server_saves_and_rewrites(machine: Machine) -> None:
-    machine.run(scenarios.save_and_rewrite)
+def test_a_full_server_saves_and_rewrites(machine: Machine, is_plain: bool) -> None:
+    machine.run(scenarios.save_and_rewrite, is_plain)
 
 
-def test_stalled_subscribers_cost_nobody_else_anything(machine: Machine) -> None:
-    machine.run(scenarios.subscribers_stall, 512)
+def test_stalled_subscribers_cost_nobody_else_anything(machine: Machine, is_plain: bool) -> None:
+    machine.run(scenarios.subscribers_stall, is_plain, 512, False)
 
 
-def test_a_crowd_that_writes_a_megabyte_each_is_answered(machine: Machine) -> None:
-    machine.run(scenarios.crowd_writes, 300, 1 << 20)
+def test_stalled_subscribers_on_a_unix_socket_cost_no_more(machine: Machine) -> None:
+    machine.run(scenarios.subscribers_stall, True, 512, True)
+
+
+def test_a_crowd_that_writes_a_megabyte_each_is_answered(machine: Machine, is_plain: bool) -> None:
+    machine.run(scenarios.crowd_writes, is_plain, 300, 1 << 20)
 
 
 def test_a_higher_limit_never_lowers_maxmemory(machine: Machine) -> None:

@@ -10,9 +10,14 @@ from tests.kernel.machine import Machine
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 
-def test_a_full_server_syncs_a_replica(machine: Machine) -> None:
-    machine.run(scenarios.sync_when_full, 256)
+def test_a_full_server_syncs_a_replica(machine: Machine, is_plain: bool) -> None:
+    machine.run(scenarios.sync_when_full, is_plain, 256)
 
 
-def test_a_full_server_splits_beside_writes(machine: Machine) -> None:
-    machine.run(scenarios.split_when_full, 512)
+def test_a_full_plain_cache_upgrades_live(machine: Machine) -> None:
+    machine.run(scenarios.upgrade_when_full, True, 512)
+
+
+def test_a_full_server_splits_beside_writes(machine: Machine, is_plain: bool) -> None:
+    machine.run(scenarios.split_when_full, is_plain, 512)
+    machine.run(scenarios.merge)

@@ -1,9 +1,9 @@
 """Runs two to four holders of memory at once, on a full server with the advised `maxmemory`.
 
 A seed draws the holders, which of them stall, the AOF, and the numbers of workers and shards. The
-test fails if the summed PSS passes the limit, if a healthy holder is dropped, or if the memory does
-not return. If commands were refused although nothing stalled, Redis runs the same draw: when it
-refuses nothing and stays a fifth below the limit, the refusals are a fault too.
+test fails if the summed PSS passes the limit, if a healthy holder is dropped, if the memory does
+not return, or if too few keys remain. If commands were refused although nothing stalled, Redis runs
+the same draw: when it refuses nothing and stays a fifth below the limit, the refusals are a fault.
 
 Every third seed draws a cache instead: often a tight one, or one in a cache database, whose keys
 change type or size, perhaps beside a slow consumer. There the cache can always give way, and the
@@ -35,11 +35,13 @@ from tests.pressure.holders import (
     monitor,
     replica,
     slow_consumer,
+    sorted_sets,
     uploads,
 )
 from tests.pressure.scene import LIMIT_BYTES, MIB, Limited, Scene
 from tests.support import processes
 from tests.support.memory_peak import MemoryPeak
+from tests.support.replicas import info
 from tests.support.servers import Oracle, Server
 
 SEEDS = list(map(int, os.environ.get("SHARDIS_PRESSURE_SEEDS", "7,8,20,3,51,57").split(",")))
@@ -48,6 +50,9 @@ UPLOADS_EVERY = 5
 """One in so many seeds adds many writers of large values to its holders."""
 CACHE_EVERY = 3
 REFUSED_SHARE_MAX = 0.001
+KEYS_BYTES_MIN = 200 * MIB
+PINNED_KEYS_BYTES_MIN = 100 * MIB
+"""The gaps of evicted sorted sets stay resident, so such a cache loses more."""
 LOAD_SECONDS = 8.0
 RETURN_SECONDS = 20.0
 KEPT_BYTES_MAX = 40 * MIB
@@ -134,6 +139,7 @@ class Draw:
 class Outcome:
     peak_bytes: int
     excess_bytes: int  # still taken afterwards, beyond what may stay
+    keys_bytes: int  # when the load ends
     replies: int
     refusals: int
     dropped: list[str]  # healthy holders
@@ -161,6 +167,7 @@ def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> O
                 except OSError as error:
                     if not draw.may_drop(one):
                         dropped.append(f"{one.__name__}: {error!r}")
+        keys = int(info(server, "memory")["used_memory"])
         deadline = time.monotonic() + return_seconds
         while True:
             allowed = before + PROCESS_BYTES * len(server.pids()) + KEPT_BYTES_MAX
@@ -168,7 +175,8 @@ def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> O
             if excess <= 0 or time.monotonic() > deadline:
                 if excess > 0 and return_seconds:
                     print(*map(describe, filter(None, map(processes.process, server.pids()))))
-                return Outcome(memory.peak_bytes(), excess, scene.replies, scene.refusals, dropped)
+                counts = scene.replies, scene.refusals
+                return Outcome(memory.peak_bytes(), excess, keys, *counts, dropped)
             time.sleep(0.2)
 
 
@@ -195,10 +203,14 @@ def faults_of(seed: int) -> list[str]:
         outcome = play(draw, server, maxmemory, 0 if draw.is_cache else RETURN_SECONDS)
     finally:
         server.kill()
-    print(f"{draw}: peak {outcome.peak_bytes // MIB} MB, {outcome.refusals} refusals")
+    sizes = f"peak {outcome.peak_bytes // MIB} MB, keys {outcome.keys_bytes // MIB} MB"
+    print(f"{draw}: {sizes}, {outcome.refusals} refusals")
     faults = [f"dropped {one}" for one in outcome.dropped]
     if outcome.peak_bytes > LIMIT_BYTES:
         faults.append(f"took {outcome.peak_bytes // MIB} MB")
+    is_pinned = draw.has_sorted_sets or sorted_sets in draw.holders
+    if outcome.keys_bytes < (PINNED_KEYS_BYTES_MIN if is_pinned else KEYS_BYTES_MIN):
+        faults.append(f"has only {outcome.keys_bytes // MIB} MB of keys left")
     if outcome.excess_bytes > 0 and not draw.is_cache:
         faults.append(f"kept {(outcome.excess_bytes + KEPT_BYTES_MAX) // MIB} MB")
     if draw.is_cache and outcome.refusals > outcome.replies * REFUSED_SHARE_MAX:

@@ -126,7 +126,7 @@ LONG = [
     *files("integration", "released_interfaces"),
     *files("meta", "launcher"),
     *files("integration", "busy_slots cache_databases cached_pages memory_pressure"),
-    *files("integration", "eviction_rule_changes"),
+    *files("integration", "eviction_rule_changes small_cache"),
     *files("checking", "memory_pressure slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),

@@ -46,13 +46,13 @@ class CacheLimit:
         own = (one for one in Holder if one.name.lower() in CACHE_CAUSES)
         if PRESSURE.held_bytes(holder := max(own, key=PRESSURE.held_bytes)) >= PRESSURE.unit_bytes:
             return holder.name.lower()
-        advice = advised_for(PRESSURE.limit_bytes, {**self._config.values, "repl-backlog-size": 0})
-        return "maxmemory" if self._config["maxmemory"] > advice else "overhead"
+        return "maxmemory" if self._config["maxmemory"] > self._advice else "overhead"
 
     @property
     def _advice(self) -> int:
-        config = self._config
-        return advised_maxmemory(PRESSURE.limit_bytes, config["io-workers"], config["shards"])
+        config, limit = self._config, PRESSURE.limit_bytes
+        unreplicated = advised_maxmemory(limit, config["io-workers"], config["shards"])
+        return max(unreplicated, advised_for(limit, config.values))
 
     @property
     def _bands(self) -> tuple[tuple[int, int], ...]:

@@ -14,7 +14,7 @@ from random import Random
 
 import pytest
 
-from actors.system.footprint import PROCESS_BYTES, advised_maxmemory
+from actors.system.footprint import advised_for
 from tests.support.faulty_disk import FaultyDisk
 from tests.support.memory_peak import MemoryPeak
 from tests.support.patience import until
@@ -41,6 +41,7 @@ MB = 1 << 20
 LIMIT = scaled(352, 512) * MB
 NOISE = Random(1).randbytes(1 << 16)
 BATCH = 100
+KEPT_SHARE_MIN = 0.6
 SPIN = "local stop = os.clock() + ARGV[1] while os.clock() < stop do end"
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -100,7 +101,8 @@ def full_primary(
     may_refuse: bool = False,
     is_filled: bool = True,
 ) -> Iterator[Primary]:
-    maxmemory = advised_maxmemory(LIMIT, 1, shards, PROCESS_BYTES + 2 * MB)
+    settings = {"maxmemory-policy": "allkeys-lru", "repl-backlog-size": 2 * MB}
+    maxmemory = advised_for(LIMIT, {**settings, "io-workers": 1, "shards": shards})
     limits = "--memory-limit", str(LIMIT), "--maxmemory", str(maxmemory)
     extra = (*PROMPT, *limits, "--maxmemory-policy", "allkeys-lru", *options)
     server = Shardis(Configuration(shards, 1, extra))
@@ -112,6 +114,9 @@ def full_primary(
                 if is_filled:
                     primary.fill()
                 yield primary
+                kept = int(info(server, "memory")["used_memory"]) / maxmemory
+                print(f"kept {kept:.0%} of maxmemory")
+                assert kept > KEPT_SHARE_MIN
             finally:
                 print(server.log(40))
                 print(f"peak {memory.peak_bytes() >> 20} MB, {primary.refused} writes refused")

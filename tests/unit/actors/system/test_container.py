@@ -128,10 +128,10 @@ def test_soft_and_inherited_limits_count(tmp_path: Path, contents: dict[str, str
 
 
 @pytest.mark.parametrize("is_container", [False, True])
-def test_a_smaller_mem_total_is_the_servers_own_limit(tmp_path: Path, is_container: bool) -> None:
+def test_a_smaller_mem_total_is_only_for_sizing(tmp_path: Path, is_container: bool) -> None:
     total = 1 << 28 if is_container else os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     meminfo = f"MemTotal:   {total >> 10} kB\nMemAvailable:   9 kB"
     places = *files(tmp_path, {"membership": "0::/", "meminfo": meminfo}), tmp_path / "meminfo"
     reading = read_kernel_memory(*places)
     assert (memory_bytes(*places), reading.free) == (total, 9 << 10)
-    assert (reading.own_free == reading.free) == is_container
+    assert reading.own_free > 1 << 50  # so another service cannot cause -OOM

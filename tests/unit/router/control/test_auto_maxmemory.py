@@ -67,6 +67,46 @@ def test_a_higher_limit_never_gives_less(monkeypatch, cpus):
     assert (advice[256], advice[512]) == (79, 284 if cpus == 1 else 242)
 
 
+@pytest.mark.parametrize(
+    ("setting", "advice"),
+    [
+        ({}, (124, 329, 1558)),
+        ({"dashboard-port": 8080}, (104, 309, 1538)),
+        ({"sentinel-group": "main"}, (63, 226, 1455)),
+        ({"maxmemory-policy": "volatile-lru"}, (79, 242, 1471)),
+    ],
+)
+def test_only_a_plain_cache_needs_no_reserves(monkeypatch, setting, advice):
+    monkeypatch.setattr(sizing, "processors", lambda: 2)
+    values = {"shards": 1, "io-workers": 1, "maxmemory-policy": "allkeys-lru", **setting}
+    found = {
+        mb: auto_memory.automatic_maxmemory(values, mb << 20, may_split=True) >> 20
+        for mb in range(200, 2049)
+    }
+    assert list(found.values()) == sorted(found.values())
+    assert (found[256], found[512], found[2048]) == advice
+
+
+@pytest.mark.parametrize(
+    ("options", "used_mb", "lent_mb"),
+    [
+        ("--maxmemory 329mb", 329, 87),
+        ("--maxmemory 329mb", 10, 10),
+        ("--maxmemory 330mb", 329, 0),
+        ("--maxmemory 200mb", 200, 0),
+        ("--maxmemory 329mb --replicaof primary 6379", 329, 0),
+        ("--maxmemory 329mb --maxmemory-policy volatile-lru", 329, 0),
+    ],
+)
+def test_a_plain_cache_gives_back_only_what_others_keep_free(
+    monkeypatch, options, used_mb, lent_mb
+):
+    monkeypatch.setattr(auto_memory, "memory_bytes", lambda: 512 << 20)
+    monkeypatch.setattr(auto_memory, "default_shards", lambda: 2)
+    line = f"--io-workers 1 --shards 1 --maxmemory-policy allkeys-lru {options}"
+    assert auto_memory.lent_bytes(read_command_line(line.split()), used_mb << 20) == lent_mb << 20
+
+
 def test_the_shards_of_a_higher_limit_count_only_once_that_is_confirmed(monkeypatch):
     _, found = follow(monkeypatch, [0.25, 0.25, 1, 1], may_split=True)
     assert found == [79 << 20, advised_maxmemory(GB, 1, 4)]

@@ -9,13 +9,18 @@ from router.control.stats import cache_limit
 from tests.unit.actors.ipc.test_pressure import MB, SHARD, WORKER, Server
 
 
+class Settings(dict):
+    values = property(lambda self: {key: self[key] for key in self})
+
+
 class Cache(Server):
     """Always full. Eviction returns its pages at once, unless a fixed `free_mb` is given."""
 
     def __init__(self, monkeypatch):
         super().__init__(monkeypatch)
         monkeypatch.setattr(cache_limit, "PRESSURE", self.board)
-        self.config = {"maxmemory": 400 * MB, "replicaof": None, "io-workers": 1, "shards": 1}
+        settings = {"maxmemory": 400 * MB, "replicaof": None, "io-workers": 1, "shards": 1}
+        self.config = Settings(settings)
         self.limit_in_effect, self.protected = cache_limit.CacheLimit(self.config), 0
         self.keys = 400 * MB
 
@@ -73,6 +78,14 @@ def test_the_cache_shrinks_gradually_from_a_restored_limit(cache):
     cache.board.restored_limit = 400 * MB
     cache.limit_in_effect.update(300 * MB, 300 * MB, cache.board.restored_limit)
     assert (cache.board.cache_limit, cache.board.restored_limit) == (297 * MB, 0)
+
+
+@pytest.mark.parametrize(("free_mb", "keys_mb"), [(55, 360), (31, 168), (29, 40)])
+def test_before_step_three_a_quarter_of_the_gaps_counts_as_room(cache, free_mb, keys_mb):
+    cache.config["shards"] = 20  # so that the advice does not apply
+    for board in cache.within(SHARD):
+        board.report_gaps(80 * MB)
+    assert min(cache.run(400, free_mb)) == pytest.approx(keys_mb, abs=0.1)
 
 
 def test_the_last_of_the_cache_goes_before_writes_are_refused(cache):

@@ -40,6 +40,8 @@ def found(name, figures, **settings):
         ("pressure", f"{SHORT} mem_pressure_level:2", Level.WARNING),
         ("pressure", f"{SHORT} mem_pressure_level:3", Level.CRITICAL),
         ("pressure", f"{SHORT} mem_keys_exceed_limit:1", Level.CRITICAL),
+        ("pressure", f"{SHORT} mem_limit_unenforced:1", Level.WARNING),
+        ("machine", f"{SHORT} mem_limit_unenforced:1 used_memory_rss:{2300 * MB}", None),
     ],
 )
 def test_both_sides_of_a_threshold(name, figures, level):

@@ -1,0 +1,111 @@
+"""A small cache uses its container, and each remedy for a shortage costs it few keys."""
+
+import contextlib
+import itertools
+import re
+
+import pytest
+
+from tests.support.memory_peak import MemoryPeak
+from tests.support.patience import until
+from tests.support.replicas import OK, PROMPT, call, info
+from tests.support.servers import Oracle
+from tests.support.shardctl import as_json, shardctl
+
+MB = 1 << 20
+AUTO = "--maxmemory-auto", "yes", "--maxmemory-policy", "allkeys-lru"
+NUMBERS = itertools.count()
+
+pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+
+
+def start(own_server, limit_mb, *options):
+    extra = "--memory-limit", f"{limit_mb}mb", "--save", "", *PROMPT, *options
+    return own_server(shards=1, workers=1, extra=extra)
+
+
+def megabytes(server, field="used_memory"):
+    return int(info(server, "memory")[field]) / MB
+
+
+def write(server, count, size, *options):
+    with server.client(60) as client:
+        commands = (("SET", next(NUMBERS), bytes(size), *options) for _ in range(count))
+        assert set(client.pipeline(commands)) == {OK}
+
+
+def fill(server, size):
+    while info(server, "stats")["evicted_keys"] == "0":
+        write(server, 2 * MB // size, size)
+
+
+def join(primary):
+    """Sync a replica beside some writes, and return the fewest megabytes that the keys had."""
+    replica, sizes = Oracle("--replicaof", "127.0.0.1", str(primary.port)), []
+
+    def is_synced():
+        write(primary, 5, 1000)
+        sizes.append(megabytes(primary))
+        return info(replica)["master_link_status"] == "up"
+
+    with contextlib.ExitStack() as stack:
+        stack.callback(replica.kill)
+        replica.start()
+        until(is_synced, 60)
+    assert info(primary, "stats")["sync_full"] == "1"
+    return min(sizes)
+
+
+def test_the_advice_follows_the_policy(own_server):
+    server = start(own_server, 256, *AUTO)
+    for setting, advice in (
+        (("maxmemory-policy", "allkeys-lfu"), 124),
+        (("memory-protection", "no"), 79),
+        (("memory-protection", "yes"), 124),
+        (("maxmemory-policy", "volatile-lru"), 79),
+        (("maxmemory-policy", "noeviction"), 79),
+        (("cache-databases", "allkeys-lru 1"), 79),
+    ):
+        assert call(server, "CONFIG", "SET", *setting) == OK
+        until(lambda advice=advice: megabytes(server, "maxmemory") == advice)
+
+
+def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
+    server = start(own_server, 256, *AUTO)
+    with MemoryPeak(server.pid) as memory:
+        fill(server, 4000)
+        assert megabytes(server) > 122
+        assert not re.search(
+            "RSS is|Memory is short|maxmemory is", shardctl(server, "doctor").stdout
+        )
+        assert call(server, "BGSAVE").startswith(b"+")
+        until(lambda: write(server, 50, 4000) or info(server, "persistence")["rdb_saves"] == "1")
+        assert megabytes(server) > 115
+        assert join(server) > 95
+        assert shardctl(server, "shards", "add", 1).returncode == 0
+        write(server, 50, 4000)
+        assert megabytes(server) > 75
+        assert memory.peak_bytes() < 256 * MB
+
+
+def test_a_full_plain_cache_upgrades_live(own_server):
+    server = start(own_server, 360, *AUTO, "--save", "3600 1")
+    fill(server, 20_000)
+    assert megabytes(server) > 205
+    assert as_json(server, "upgrade", "--grace", 1)["state"] == "done"
+    assert megabytes(server) > 150
+
+
+def test_a_first_replica_costs_a_tight_cache_little(own_server):
+    server = start(own_server, 512, "--maxmemory", "384mb", "--maxmemory-policy", "allkeys-lru")
+    fill(server, 1000)
+    assert join(server) >= 280
+
+
+def test_a_first_replica_evicts_no_session_below_maxmemory(own_server):
+    server = start(own_server, 256, "--maxmemory", "150mb", "--maxmemory-policy", "volatile-lru")
+    write(server, 5000, 1000, "EX", 9000)
+    while megabytes(server) < 142:
+        write(server, 50, 20_000)
+    join(server)
+    assert info(server, "stats")["evicted_keys"] == "0"
