@@ -128,6 +128,7 @@ LONG = [
     *files("integration", "busy_slots cache_databases cached_pages memory_pressure"),
     *files("integration", "eviction_rule_changes"),
     *files("integration", "compression"),
+    *files("integration", "eviction_rule_changes small_cache"),
     *files("checking", "memory_pressure slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),
