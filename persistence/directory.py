@@ -127,7 +127,7 @@ def _require_manifests(directory: Path, names: Names, logs: list[Path]) -> None:
     files = files_of_logs(directory, folder, name)
     files = [path for path in files if not logs or path.parent in logs]
     for log in logs or sorted({path.parent for path in files}):
-        if not names.read_manifest(log).parts and any(map(_has_data, files)):
+        if not names.read_manifest(log).parts and any(map(has_data, files)):
             where = folder if log.parent == directory else f"shard-*/{folder}"
             raise LayoutError(
                 f"{manifests.path_of(log, name)} is missing or empty, but AOF files with data "
@@ -135,7 +135,8 @@ def _require_manifests(directory: Path, names: Names, logs: list[Path]) -> None:
             )
 
 
-def _has_data(path: Path) -> bool:
+def has_data(path: Path) -> bool:
+    """Whether a file of an AOF has any key or command. Raises OSError."""
     if path.suffix == ".rdb":
         return has_keys(path)
     return path.suffix == ".aof" and not has_no_commands(path)

@@ -5,7 +5,7 @@ The AOF is newer if it has commands past that point, or has been rewritten since
 
 Snapshots from Redis or from older shardis releases lack that record. If such a snapshot exists when
 the AOF is turned off, `record_end` saves its fingerprint in dir/log-ended, to mark it as the older
-of the two.
+of the two. `outrank_snapshot` does the same for any snapshot that the AOF has taken over from.
 """
 
 from __future__ import annotations
@@ -108,12 +108,12 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
     files = current_files(directory, name)
     if not files:
         return Newer.AOF
+    if (logs / ENDED).is_file() and (logs / ENDED).read_bytes() == fingerprint(files[0]).encode():
+        return Newer.AOF
     ends = _recorded_ends(files)
     if ends is not None and all(aof.key in ends for aof in aofs):
         has_grown = any(aof.has_commands_after(ends[aof.key]) for aof in aofs)
         return Newer.AOF if has_grown else Newer.SNAPSHOT
-    if (logs / ENDED).is_file() and (logs / ENDED).read_bytes() == fingerprint(files[0]).encode():
-        return Newer.AOF
     saved = max(map(created, files))
     rewritten = max((created(aof.base) for aof in aofs if aof.base), default=0)
     if rewritten > saved or (ends is not None and rewritten in (0, saved)):
@@ -131,6 +131,15 @@ def is_outdated(logs: Path, folder: str, file: str, directory: Path, name: str) 
         any(UNLOGGED in stamp.aof.split() for stamp in stamps)
         and which_is_newer(logs, folder, file, directory, name) is Newer.SNAPSHOT
     )
+
+
+def outrank_snapshot(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
+    """Record that the AOF is the current data, if the files would otherwise call it outdated.
+
+    The arguments and errors are those of `which_is_newer`.
+    """
+    if is_outdated(logs, folder, file, directory, name):
+        replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:

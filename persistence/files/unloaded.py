@@ -4,7 +4,8 @@ For example, an operator may restore an RDB file, but the server has `appendonly
 old AOF instead. File times cannot reveal this mistake, since the backup may be older than the AOF.
 
 So shardctl import and restore write dir/unloaded-data, which holds "rdb" or "aof" and a hash of the
-new files. This marker is valid until those files are loaded, overwritten or deleted.
+new files. This marker is valid until those files are loaded, overwritten or deleted. A start that
+creates the first AOF from a snapshot marks that too, so that a crash cannot change its choice.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from persistence.files.durable import replace_file
 from persistence.files.layout import MANIFEST, shard_folders
 from persistence.files.merged_copy import fingerprint
 
@@ -52,7 +54,7 @@ class DataFiles:
 
         Raises OSError.
         """
-        (self.directory / MARKER).write_text(self.fingerprint())
+        replace_file(self.directory / MARKER, self.fingerprint())
 
     def is_marked(self) -> bool:
         try:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Awaitable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config
 from router.control.assembly import Assembly, Startup
+from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.save_points import SavePoints
 from router.control.group.membership.stalls import StallFence
 from router.control.group.membership.standing import StandingQuery
@@ -93,7 +95,9 @@ async def _run(server: Assembly) -> int:
     if not await _prepare(server):
         return 1
     supervisor.plan.directory.set_loading(config["port"])
-    starting = asyncio.ensure_future(supervisor.start(server.upgrade.resumption()))
+    starting = asyncio.ensure_future(
+        supervisor.start(server.upgrade.resumption(), partial(_write_first_aof, server))
+    )
     stopping = asyncio.ensure_future(server.shutdown.begun.wait())
     await asyncio.wait(
         [starting, stopping], timeout=LONG_START_SECONDS, return_when=asyncio.FIRST_COMPLETED
@@ -160,6 +164,16 @@ async def _prepare(server: Assembly) -> bool:
         with contextlib.suppress(MoveError):  # the first slot move retries
             await server.moves.ownership.keep_map()  # for the AOF that is about to be created
     return True
+
+
+async def _write_first_aof(server: Assembly) -> None:
+    try:
+        await server.rewriter.write_first()
+    except SaveError as error:
+        raise StartError(
+            f"cannot create the AOF from the snapshot ({error}). The snapshot is intact. Check the "
+            f"free space and permissions in {server.config['dir']}, or start with --appendonly no"
+        ) from None
 
 
 async def _begin_serving(server: Assembly) -> None:

@@ -227,7 +227,7 @@ def export(
 )
 @click.argument("directory", metavar="DIR", type=LocalPath(file_okay=False))
 @click.option("--dbfilename", help=f"The server's dbfilename.  [default: {FILE}]")
-@click.option("--force", is_flag=True, help="Replace an existing snapshot.")
+@click.option("--force", is_flag=True, help="Replace an existing snapshot, and set any AOF aside.")
 @click.option(
     "--duplicates",
     default="refuse",
@@ -262,12 +262,12 @@ def import_(
 
     Several files, such as one from each primary of a cluster, are merged. s3:// URLs work too.
     FILE may come from Redis or Valkey; for a multi-part AOF, pass its directory. All of it is
-    validated first. Start the server with `appendonly no` to load it, then run CONFIG SET
-    appendonly yes if you want an AOF, and keep that setting for later starts.
+    validated first. The next start loads it, with the AOF on or off.
     """
     from persistence.aof.backup import BackupError
     from persistence.directory import Names, validate
     from persistence.files import layout, replacement, snapshot_set, unloaded
+    from shardctl.storage import old_aof
     from shardctl.storage.aof_import import aof_files, convert, zero_tail_warnings
     from shardctl.storage.import_filter import without_unsupported
     from shardctl.storage.import_merge import merge_files
@@ -319,13 +319,21 @@ def import_(
                 _warn(f"Warning: {warning}")
             validate(staged, Names(dbfilename), aof=False)
             unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
-            replacement.commit(directory, [*old, directory / layout.MEMBER_FILE])
+            kept, aof = old_aof.stage_removal(directory, staged) if force else (None, [])
+            replacement.commit(directory, [*old, *aof, directory / layout.MEMBER_FILE])
     except (BackupError, layout.LayoutError, OSError) as error:
         is_type = str(error).endswith("which shardis does not support") and not skip_unsupported
         refuse(f"Import failed: {error}" + ". Use --skip-unsupported to leave it out." * is_type)
     for line in left_out.lines():
         _warn(line)
-    click.echo(f"Imported to {plain}. Start the server with `appendonly no` to load it.")
+    if kept:
+        click.echo(f"Moved the old AOF to {kept}. Delete it if you do not need it.")
+    if old_aof.has_aof(directory):
+        _warn(
+            f"Warning: {directory} has an AOF, which a server with `appendonly yes` loads instead. "
+            "To set it aside, repeat the import with --force."
+        )
+    click.echo(f"Imported to {plain}. Start the server to load it.")
 
 
 def _default_name(directory: Path, sources: tuple[Path | str, ...]) -> str:

@@ -1,8 +1,9 @@
-"""A server that is killed on a full disk starts again, even if its AOFs await renaming."""
+"""A start on a full disk loses nothing, and needs no space to load an AOF that awaits renaming."""
 
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from tests.support.durable import LOGGED, digest, ours, started
 from tests.support.patience import until
 from tests.support.replicas import call, info
+from tests.support.servers import ServerError
 
 
 @pytest.fixture
@@ -61,3 +63,22 @@ def test_a_start_after_a_resize_needs_no_free_space(volume, before, after, is_au
     with started(server_with(after)) as server:
         assert digest(server) == expected
         assert call(server, "SET", "later", 1) == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("free_bytes", [0, 3 << 20])
+def test_a_start_that_cannot_write_the_first_aof_keeps_the_snapshot(volume, shards, free_bytes):
+    (directory := volume / "data").mkdir()
+    with started(ours(directory, "--rdbcompression", "no", shards=shards)) as server:
+        call(server, "DEBUG", "POPULATE", 1000, "key", 8000)
+        assert call(server, "SAVE") == b"+OK\r\n"
+        expected = digest(server)
+    fill(volume)
+    os.truncate(volume / "filler", (volume / "filler").stat().st_size - free_bytes)
+    options = *LOGGED, "--rdbcompression", "no"
+    refusal = pytest.raises(ServerError, match="No space left on device")
+    with refusal, started(ours(directory, *options, shards=shards)):
+        pass
+    (volume / "filler").unlink()
+    with started(ours(directory, *options, shards=shards)) as server:
+        assert digest(server) == expected

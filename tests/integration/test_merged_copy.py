@@ -148,7 +148,7 @@ def test_no_merger_and_no_temporary_file_outlasts_a_save(tmp_path: Path) -> None
 
 def test_a_backup_copied_to_dump_rdb_is_loaded_and_the_old_data_is_kept(tmp_path: Path) -> None:
     dump, backup = tmp_path / "dump.rdb", tmp_path / "backup"
-    with started(sharded(tmp_path, *SAVING)) as server:
+    with started(sharded(tmp_path, *SAVING, *LOGGED)) as server:
         write(server, "old")
         assert call(server, "SAVE") == OK
         shutil.copy(dump, backup)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
 
 import pytest
 
@@ -34,19 +35,21 @@ def restart(fleet, server, line=""):
     fleet.ready()
 
 
-@pytest.mark.parametrize("old_aof", ["no", "yes"])
 @pytest.mark.parametrize("shards", [1, 2])
-def test_a_snapshot_that_appendonly_skips_is_kept_and_loads_as_the_log_says(fleet, shards, old_aof):
-    server = start(fleet, f"shards {shards}", f"appendonly {old_aof}", "dbfilename mine.rdb")
-    assert server.ask("CONFIG SET appendonly no") == "OK"
+def test_the_snapshot_of_a_lost_aof_is_kept_and_loads_as_the_log_says(fleet, tmp_path, shards):
+    names = f"dir {tmp_path}", "dbfilename mine.rdb"
+    server = start(fleet, f"shards {shards}", "appendonly yes", *names)
     assert server.ask("MSET a 1 b 2 c 3") == server.ask("SAVE") == "OK"
-    restart(fleet, server, "appendonly yes")
+    server.crash()
+    for log in list(tmp_path.rglob("appendonlydir")):
+        shutil.rmtree(log, ignore_errors=True)
+    restart(fleet, server)
     assert [server.ask(line) for line in ("DBSIZE", "SET d 4", "SAVE")] == ["0", "OK", "OK"]
     (advice,) = re.findall("run `(.*)`", server.log(1000))
     server.crash()
     for command in advice.split(" && "):
         run(*shlex.split(command)[1:])
-    restart(fleet, server, "appendonly no")
+    restart(fleet, server)
     assert sorted(server.ask("KEYS *")) == [*"abc"]
 
 

@@ -91,7 +91,7 @@ class ReplicatorProcess(Replicator, WorkerProcess):
 
 class SimSupervisor:
     ask, notify = Supervisor.ask, Supervisor.notify
-    stopping = is_loading = answers_loading = False
+    stopping = is_loading = False
 
     def __init__(self, directory: str) -> None:
         self.plan = SimpleNamespace(directory=SimpleNamespace(path=directory), snapshots={})

@@ -20,6 +20,7 @@ def files(folder: str, names: str) -> list[str]:
 THIRD_PARTY = files("integration", "dashboard_browser examples programs_* resharding_by_redis_cli")
 BUILD_AND_TOOLS = [
     *files("integration", "benchmark_* dashboard dashboard_stats deploy shardctl*"),
+    *files("integration", "image_flavors"),
     *files("meta", "alert_rules layers packaging skips tracebacks tree"),
     *files("unit/scripts", "extensions"),
     "integration/test_released_interfaces.py::test_released_*[[]group]",
@@ -34,7 +35,7 @@ OPERATIONS = [
         machine_limits memory_in_transit merged_copy moving_slots one_directory one_history
         open_slots operations own_server power_loss renamed_directory replaced_install replica
         shards_auto* full_disk_start fair_shares search_memory durable_pipelines
-        script_memory search_copies search_rebuilds
+        first_aof script_memory search_copies search_rebuilds
         replication_chain reported_version resident_memory resize_limits restarting router_disk
         saving slot_migrations startup stuck_processes supervisor undo upgrad*""",
     ),
@@ -82,7 +83,7 @@ SAFETY = [
         restarting saving shardctl_migrate_safety shards_auto_policy snapshot_point undo""",
     ),
     *files("integration/replication", "after_faults hung_disk incomplete_aof other_settings"),
-    *files("integration", "durable_pipelines"),
+    *files("integration", "durable_pipelines first_aof"),
     *files("checking", "faults"),
     *files("group", "group"),
     *files("property", "journal"),

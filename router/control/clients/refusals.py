@@ -78,7 +78,7 @@ class Refusals:
 
         The router sends this dict to the processes in the "refuse" control message.
         """
-        loading = self.supervisor is not None and self.supervisor.answers_loading
+        loading = self.supervisor is not None and self.supervisor.is_loading
         disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions
         loading_ping = self._loading_ping if loading else b""
         return {

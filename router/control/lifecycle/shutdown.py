@@ -205,7 +205,7 @@ class Shutdown:
         self.begun.clear()
 
     async def _begin_now(self, flags: Collection[str], *, may_retry: bool) -> None:
-        if self._resting:
+        if self._resting or self._rewriter.is_starting:  # either way, all data is on disk
             self.begun.set()
             return
         self._now = "now" in flags
@@ -262,7 +262,7 @@ class Shutdown:
         deadline = time.monotonic() + self._config["handover-timeout"]
         await hand_over()
         while time.monotonic() < deadline:
-            if self._rewriter.has_base or "force" in flags:
+            if self._rewriter.has_base or self._rewriter.is_starting or "force" in flags:
                 return
             await asyncio.sleep(POLL_SECONDS)
 

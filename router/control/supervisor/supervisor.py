@@ -108,30 +108,41 @@ class Supervisor:
 
     # Startup and shutdown
 
-    async def start(self, before_clients: Callable[[], Awaitable[None]] | None = None) -> None:
+    async def start(
+        self,
+        before_clients: Callable[[], Awaitable[None]] | None = None,
+        end_load: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         """Fork all processes and wait until they serve. On failure, kill them and raise StartError.
 
-        `before_clients` runs after the load, and before any client can use the data.
+        `end_load` is the last part of the load, so workers may start meanwhile. `before_clients`
+        runs after the load, and before any client can use the data.
         """
         gc.collect()
         gc.freeze()  # keep the imported objects' pages shared with the children
         self.plan.accept_board.expect(len(self.workers))
+        loading = None
         try:
             # Shards first, so that a worker can serve any client it accepts, or reply LOADING.
             await self._begin_all(self.shards)
-            await self._short_load()
-            # If the load is slow, the workers start anyway and reply with LOADING errors.
-            self.had_long_load = self._is_long_load = self.is_loading
-            if before_clients is not None and not self._is_long_load:
-                await before_clients()
+            loading = asyncio.ensure_future(self._load(end_load))
+            # Clients see no LOADING errors if the load is quick. If not, the workers start anyway.
+            await asyncio.wait([loading], timeout=SHORT_LOAD_SECONDS)
+            self.had_long_load = self._is_long_load = not loading.done()
+            if not self._is_long_load:
+                await loading
+                if before_clients is not None:
+                    await before_clients()
             await self._begin_all(self.coordinators)
-            await self._load()
+            await loading
             if self._is_long_load:
                 if before_clients is not None:
                     await before_clients()
                 await self.informed(self.workers)
                 self._is_long_load = False
         except BaseException:
+            if loading is not None and not loading.cancel() and not loading.cancelled():
+                loading.exception()  # or asyncio would log it too
             self.kill()
             raise
 
@@ -144,37 +155,26 @@ class Supervisor:
             if child in self._beginning:
                 await self._first_ready(child)
 
-    async def _short_load(self) -> None:
-        """Wait up to SHORT_LOAD_SECONDS for the shards to load their data.
-
-        This runs before the workers start, so that clients see no LOADING errors if the load is
-        quick.
-        """
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SHORT_LOAD_SECONDS):
-                await self._load()
-
     @property
-    def is_loading(self) -> bool:
-        """Whether the initial load is still in progress."""
+    def _has_loading_shards(self) -> bool:
         return not self._beginning.isdisjoint(self.shards)
 
     @property
-    def answers_loading(self) -> bool:
-        """Whether workers must reply to commands with a LOADING error.
+    def is_loading(self) -> bool:
+        """Whether the initial load is still in progress, so that workers reply with LOADING errors.
 
-        After a slow load, this stays true until all workers have started. Otherwise a worker forked
-        later could answer PONG while an earlier one still refuses commands.
+        After a slow load, this stays true until `start` returns. Otherwise a worker forked later
+        could answer PONG while an earlier one still refuses commands.
         """
-        return self.is_loading or self._is_long_load
+        return self._has_loading_shards or self._is_long_load
 
-    async def _load(self) -> None:
+    async def _load(self, end_load: Callable[[], Awaitable[None]] | None) -> None:
         """Wait until all shards have loaded their data. Raises StartError as soon as one exits.
 
         Waiting longer could hang: the shards recover their AOFs together, so the others may be
         waiting for the one that exited.
         """
-        while self.is_loading:
+        while self._has_loading_shards:
             for child in self.shards:
                 if child.unloadable:
                     raise LoadFailed(f"{child.name} failed to load its data")
@@ -187,6 +187,8 @@ class Supervisor:
             finally:
                 for change in changes:
                     change.cancel()
+        if end_load is not None:
+            await end_load()
 
     async def stop(self, timeout_seconds: float, *, at_once: bool = False) -> bool:
         """Shut down all child processes gracefully. Return False if any had to be killed.

@@ -33,9 +33,8 @@ def unloaded(reading: Reading) -> Iterator[Finding]:
     if kind == "rdb":
         yield wrong(
             f"The snapshot in {directory} was not loaded: the server started with appendonly yes.",
-            "To load it instead of the current data, run SHUTDOWN NOSAVE, start with --appendonly "
-            "no, then run CONFIG SET appendonly yes. Use appendonly yes for all later starts. "
-            "After the next save, only its copy in superseded-* is left: see the server log.",
+            "To load it instead of the current data, stop the server, and import its copy in "
+            "superseded-* with 'shardctl import --force'. The server log has the exact command.",
         )
     elif kind == "aof":
         yield wrong(

@@ -22,11 +22,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.system.disk_queue import DATA_DISK
-from persistence.aof import log_layout, nesting
-from persistence.aof.recency import Newer, is_outdated, record_end, which_is_newer
+from persistence.aof import log_layout, nesting, precedence
+from persistence.aof.recency import (
+    Newer,
+    is_outdated,
+    outrank_snapshot,
+    record_end,
+    which_is_newer,
+)
 from persistence.aof.signpost import is_signpost
 from persistence.aof.skipped import drop_copy, keep_copy
 from persistence.aof.stored import AofName, stored_names
+from persistence.directory import Names
 from persistence.files import layout, replacement, slot_files, snapshot_set, superseded
 from persistence.files.mode_file import has_mode
 from persistence.files.ownership import POLL_SECONDS, DirectoryInUse, DirectoryLocks, Patterns
@@ -38,8 +45,7 @@ from router.control.durability.snapshots.restoring import settle_copy
 
 RDB_NOT_LOADED: Final = (
     "The snapshot in %s was not loaded because appendonly is yes. A copy is kept in %s. To load it "
-    "instead of the current data, stop the server, run `%s`, start with --appendonly no, then run "
-    "CONFIG SET appendonly yes"
+    "instead of the current data, stop the server, run `%s`, and start again"
 )
 AOF_NOT_LOADED: Final = (
     "The AOF in %s is restored or may be newer than the snapshot, but was not loaded because "
@@ -101,6 +107,10 @@ class AofLocation:
     @property
     def _name(self) -> AofName:
         return AofName(self._config["appenddirname"], self._config["appendfilename"])
+
+    @property
+    def _names(self) -> Names:
+        return Names(self._config["dbfilename"], *self._name)
 
     @property
     def awaits_nesting(self) -> bool:
@@ -228,25 +238,60 @@ class AofLocation:
         self._find_nested(self.base)
         log_layout.install_first_rewrite(self.path)
         if self.is_loaded:
-            self.is_loaded = self._counts()
+            self.is_loaded = self._counts() and not self._prefers_snapshot()
         if not self.is_loaded:
             self.keep_logged_map(self.path)
         if self._config["appendonly"]:
             self._require_restored_name()
         self._find_unloaded()
         if self.is_loaded:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError, layout.LayoutError):
+                self.outrank_snapshot()  # before the copy goes, which has the same effect
                 drop_copy(Path(self._config["dir"]), self.path, self._name.folder)
             # An unfinished rewrite's marker would not match the AOF after new writes.
             log_layout.unmark_first_rewrite(self.path)
             slot_files.restore_logged_map(self.path)  # the map that the AOF was written with
 
+    def _prefers_snapshot(self) -> bool:
+        """Return whether to load the snapshot and write a new AOF from it, and prepare for that."""
+        directory, names = Path(self._config["dir"]), self._names
+        if self._is_inherited:  # the AOF has what the previous server was serving
+            return False
+        try:
+            is_only = self.path == directory and precedence.is_only_data(directory, names)
+            if not is_only and not precedence.succeeds_aof(self.path, directory, names):
+                return False
+        except layout.LayoutError:  # a damaged snapshot must not keep an AOF from loading
+            return False
+        self._require_restored_name()
+        if is_only:
+            # The files that this start creates must not look like the traces of a lost AOF.
+            DataFiles(directory, RDB, names.dbfilename).mark()
+            logger.info("There is no AOF yet. Loading the snapshot, and creating the AOF from it")
+        else:
+            logger.warning(
+                "The AOF was turned off before the snapshot was taken. Loading the snapshot, and "
+                "creating a new AOF from it. The old AOF is kept in %s",
+                keep_copy(directory, self.path, names.appenddirname, superseded.PREFIX),
+            )
+        return True
+
+    def outrank_snapshot(self) -> None:
+        """Make later starts prefer the AOF to the present snapshot. Raises LayoutError, OSError."""
+        outrank_snapshot(*self._files())
+
+    def unmark_snapshot(self) -> None:
+        """Forget that the snapshot awaits loading, once a new AOF is being written from it."""
+        directory = Path(self._config["dir"])
+        if DataFiles(directory, RDB, str(self._config["dbfilename"])).is_marked():
+            (directory / MARKER).unlink()
+
     @property
     def unloaded(self) -> str:
         """The kind of file, "rdb" or "aof", that startup skipped but the operator may want loaded.
 
-        For example, startup skips a restored snapshot if `appendonly` is yes. The value is "" if
-        there is no such file, or if it has changed since startup.
+        For example, startup skips a restored AOF if `appendonly` is no. The value is "" if there is
+        no such file, or if it has changed since startup.
         """
         if self._unloaded is None:
             return ""
@@ -271,7 +316,7 @@ class AofLocation:
     def _find_unloaded(self) -> None:
         """Log a warning if startup is about to skip data that the operator probably wants.
 
-        An example is a restored snapshot, which is ignored because `appendonly` is yes.
+        An example is a restored snapshot beside an AOF, which is ignored if `appendonly` is yes.
         """
         directory = Path(self._config["dir"])
         if self.is_loaded:
@@ -280,13 +325,14 @@ class AofLocation:
             with contextlib.suppress(OSError, layout.LayoutError):  # the AOF loads regardless
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
                 is_wanted |= is_outdated(*self._files())
+                is_wanted |= precedence.is_behind_empty_aof(self.path, directory, self._names)
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
             newer = which_is_newer(*self._files()) if self._has_logs(self.path) else Newer.SNAPSHOT
             is_wanted = newer is not Newer.SNAPSHOT
         if skipped.is_marked():
             is_wanted = True
-        else:
+        elif self.is_loaded or not self._config["appendonly"]:  # otherwise see `unmark_snapshot`
             for place in {directory, self.home}:
                 with contextlib.suppress(OSError):
                     (place / MARKER).unlink()

@@ -121,6 +121,7 @@ class Rewriter:
         self.has_base = True
         self.is_whole = asyncio.Event()  # set unless the AOF lacks a base or an fsync failed
         self.is_whole.set()
+        self.is_starting = False  # startup has yet to write the AOF, so no client has been served
         self._has_stale_aof = False  # an old AOF may still need its own copy of the slot map
         self._switched = 0  # incremented to invalidate a running rewrite
         self._wait_until = 0.0
@@ -129,14 +130,27 @@ class Rewriter:
     def settle(self) -> bool:
         """Prepare the AOF at startup, and return whether to load it.
 
-        If the AOF is enabled but will not be loaded, schedule a rewrite to create it.
+        If the AOF is enabled but will not be loaded, `write_first` must create it.
         """
         for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
             shutil.rmtree(left, ignore_errors=True)
         if self.is_on and not self.place.is_loaded:
             self._require_new_base()
-            self.scheduled = True
+            self.is_starting = True
         return self.place.is_loaded
+
+    async def write_first(self) -> None:
+        """Create the AOF from the snapshot that startup has loaded, if necessary.
+
+        Call this before serving clients, whose writes a crash would lose. Raises SaveError.
+        """
+        if not self.is_starting:
+            return
+        await self.start()
+        await asyncio.wait(self._tasks)
+        if not self.has_base:
+            raise SaveError("the rewrite failed")
+        self.is_starting = False
 
     def follow_rename(self, rename: Rename) -> None:
         self._target = rename(self._target)
@@ -401,8 +415,10 @@ class Rewriter:
         if switched == self._switched:
             self.has_base = True
             self.is_whole.set()
-            with contextlib.suppress(OSError):  # the next start retries it
+            with contextlib.suppress(OSError, LayoutError):  # the next start retries it
                 await DATA_DISK.run(log_layout.install_first_rewrite, self.place.path)
+                if self.is_on:
+                    await DATA_DISK.run(self.place.outrank_snapshot)
         self._end(time.monotonic() - began)
 
     async def _commit_detached(self) -> None:
@@ -568,6 +584,8 @@ class Rewriter:
                 self.place.keep_logged_map(directory)
             remember_groups(directory)
             log_layout.mark_first_rewrite(directory, paths)
+            if self.is_starting:
+                self.place.unmark_snapshot()
             if directory == self.place.path:
                 log_layout.remove_pointer(directory)
 

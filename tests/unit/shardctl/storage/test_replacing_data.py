@@ -125,7 +125,7 @@ def test_a_crash_at_any_step_leaves_the_old_data_or_the_new(
         left = 0
         start(copy, appendonly=command == "restore")
         (copy / "shards.logged").unlink(missing_ok=True)
-        for kept in copy.glob("skipped-aof-*"):
+        for kept in (*copy.glob("skipped-aof-*"), *copy.glob("superseded-*")):
             assert contents(kept).items() <= contents(data).items()
             shutil.rmtree(kept)
         outcomes.append(contents(copy))
@@ -167,8 +167,12 @@ def test_skipped_data_is_reported_until_it_is_loaded(
 ) -> None:
     for path in [*inputs["restore"].rglob("*"), *data.rglob("*.aof")]:
         os.utime(path, (1, 1))
-    assert run(command, inputs[command], data, "--force").exit_code == 0
     right = kind == "aof"
+    if not right:  # only --force would set the AOF aside, and a snapshot needs that option
+        for path in (data / "shards.manifest", *data.glob("shard-*/dump.rdb")):
+            path.unlink()
+    done = run(command, inputs[command], data, *["--force"] * right)
+    assert (done.exit_code, "repeat the import with --force" in done.output) == (0, not right)
     starts = [start(data, appendonly=on) for on in (not right, not right, right, not right)]
     # A start without the AOF reports it, because it may be newer than a foreign snapshot.
     later = ["aof", ""] if kind == "rdb" else ["", "aof"]
