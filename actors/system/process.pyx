@@ -5,6 +5,8 @@ The C variables below are of the process itself, of which there is one, and not 
 
 import os
 
+from actors.system.proc_stat import Field, read_stat
+
 from libc.string cimport memcpy, memset, strlen
 from posix.fcntl cimport O_APPEND, O_CREAT, O_NONBLOCK, O_WRONLY
 from posix.fcntl cimport open as c_open
@@ -96,10 +98,8 @@ def set_title(bytes title):
     cdef char *moved
     cdef size_t length
     if _title_start == NULL:
-        with open("/proc/self/stat", "rb") as file:
-            fields = file.read().rpartition(b")")[2].split()
-        # After the name, the third field is the first: arg_start is field 48 of proc(5).
-        first, behind, next_, last = (int(field) for field in fields[45:49])
+        first, behind, next_, last = read_stat(
+            Field.ARG_START, Field.ARG_END, Field.ENV_START, Field.ENV_END)
         if not first or behind != next_ or not first < behind <= last:
             return
         while environ != NULL and environ[i] != NULL:

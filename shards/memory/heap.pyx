@@ -9,6 +9,8 @@ from shards.memory.allocation cimport (
     mallopt,
 )
 
+from actors.system.proc_stat import Field, read_stat
+
 cdef extern from "<malloc.h>":
     const int M_MMAP_THRESHOLD
 
@@ -47,7 +49,6 @@ cdef enum:
     BLOCK_BYTES_MAX = 64 << 20
     BLOCK_BYTES_MIN = 8 << 10       # smaller free chunks contain hardly a whole page
     DROP_BYTES_MAX = 1 << 20        # per system call
-    START_BRK_FIELD = 44            # of /proc/self/stat, counted from 0 after the process name
 
 
 def tune_allocator() -> None:
@@ -92,12 +93,8 @@ def allocator_figures() -> dict[str, int]:
 
 
 def heap_start() -> int:
-    """The lowest address of the heap. If /proc cannot be read, its end, so nothing is reclaimed."""
-    try:
-        with open("/proc/self/stat", "rb") as file:
-            return int(file.read().rpartition(b")")[2].split()[START_BRK_FIELD])
-    except OSError:     # such as EMFILE
-        return <uintptr_t>sbrk(0)
+    """The lowest address of the heap. If /proc does not tell, its end, so nothing is reclaimed."""
+    return read_stat(Field.START_BRK)[0] or <uintptr_t>sbrk(0)
 
 
 @cython.final

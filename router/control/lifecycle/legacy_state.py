@@ -16,11 +16,11 @@ import socket
 import ssl
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 from actors.ipc.listening import Listener
 from actors.system.container import processors
+from actors.system.proc_stat import Field, read_stat
 from protocol.client.requests import encode
 from protocol.replies import elements, replies
 from protocol.settings.words import bytes_of, text_of
@@ -160,9 +160,8 @@ def _is_local(listener: Listener) -> bool:
 
 def _start_time(pid: int) -> float:
     """Return a process's Unix start time, rounded up to a clock tick; 0 if unknown."""
-    try:
-        ticks = int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19])
-    except OSError:
+    (ticks,) = read_stat(Field.START_TIME, pid=pid)
+    if not ticks:
         return 0.0
     booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
     return booted + (ticks + 1) / os.sysconf("SC_CLK_TCK")
