@@ -18,6 +18,8 @@ from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.modules.json.document import find_document
 from shards.modules.json.path import compile_path
+from shards.modules.timeseries.model import POLICIES
+from shards.modules.timeseries.view import SeriesView
 from shards.views.hash import HashView
 
 KEY: Final = b"value"
@@ -73,6 +75,20 @@ class Decoder:
         text = None if found is None else found.text(compile_path(b"$"))
         self._keyspace.delete(0, KEY)
         return json.loads(text, parse_float=set_aside) if text else payload, numbers
+
+    def rollup(self, payload: str | None) -> tuple[object, Sequence[float]]:
+        """Decode the DUMP payload of a time series, and return (everything else, values)."""
+        if not self._restore(payload):
+            return payload, ()
+        try:
+            if (series := SeriesView.find(self._context, KEY)) is None:
+                return payload, ()
+            samples, options = series.samples(), series.options
+            settings = options._replace(policy=options.policy or POLICIES.index(b"block"))
+            times = [time for time, _ in samples]
+            return (settings, series.labels, times), array("d", (value for _, value in samples))
+        finally:
+            self._keyspace.delete(0, KEY)
 
     def _restore(self, payload: str | None) -> bool:
         data = (payload or "").encode(errors="surrogateescape")

@@ -10,7 +10,6 @@ strings, lists, sorted sets and streams, by their start. Large vector sets are r
 
 from __future__ import annotations
 
-import math
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -22,10 +21,18 @@ from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.key_types import DIGEST, TYPES, unsupported_keys
+from shardctl.migrate.rounding import are_close
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
-from shardctl.migrate.timeseries import DRIFT, DRIFT_ADVICE, TIME_SERIES, may_drift, summaries
-from shardctl.migrate.vector_sets import VECTOR_SET, element_batches, read_elements
+from shardctl.migrate.timeseries import (
+    DRIFT,
+    DRIFT_ADVICE,
+    TIME_SERIES,
+    may_drift,
+    rollup_errors,
+    summaries,
+)
+from shardctl.migrate.vector_sets import VECTOR_SET, element_batches, is_same_element, read_elements
 
 ELEMENTS_MAX: Final = 1000
 STRING_BYTES_MAX: Final = 64 * 1024
@@ -37,10 +44,11 @@ CLOCK_SKEW_MS_MAX: Final = 5000
 HYPERLOGLOG: Final = "HYLL"
 TOP_K: Final = "TopK-TYPE"
 JSON: Final = "ReJSON-RL"
-JSON_TOLERANCE: Final = 1e-12
-"""The relative tolerance for JSON floats.
+FLOAT_TOLERANCE: Final = 1e-12
+"""The relative tolerance for JSON floats, and for the samples that compaction rules compute.
 
-RedisJSON may round the last digit differently, and later increments keep the difference.
+RedisJSON may round the last digit differently, and later increments keep the difference. Redis on
+AArch64 fuses multiplications and additions, which changes the last digit too.
 """
 START_OVER: Final = "run SHARDIS MIGRATE-FROM RESET and FLUSHALL on the target, and migrate again."
 GO_ON: Final = (
@@ -74,7 +82,8 @@ class Value:
     expiry: int  # PEXPIRETIME; with a Redis 6 source, True if the key has a TTL and otherwise -2
     length: Any = None
     digest: int | None = field(default=None, compare=False)  # None: too large to read
-    numbers: Sequence[float] = field(default=(), compare=False)  # JSON floats; not in the digest
+    numbers: Sequence[float] = field(default=(), compare=False)  # floats; not in the digest
+    error: float = field(default=0.0, compare=False)  # how far each may differ, whatever its size
 
 
 ABSENT: Final = Value("none", -2, -2)
@@ -170,7 +179,7 @@ class Verifier:
         """
         for _ in range(ATTEMPTS):
             if not keys:
-                break
+                return keys
             theirs = self._read(source, database, keys)
             self._link.catch_up(source, self._target)
             ours = self._read(self._target, database, keys)
@@ -187,7 +196,9 @@ class Verifier:
                 and not all(map(_is_whole, (one, ours[key])))
             )
             keys = [key for key in keys if not _match(theirs[key], ours[key])]
-        return keys
+        # A digest cannot allow for rounding errors, but a comparison of the elements can.
+        vectors = {key for key in keys if theirs[key] == ours[key] and ours[key].type == VECTOR_SET}
+        return [key for key in keys if key not in vectors or self._differing_elements(source, key)]
 
     def _differing_elements(
         self, source: Server, key: str, names: Sequence[str] | None = None
@@ -203,7 +214,8 @@ class Verifier:
                 theirs = read_elements(source, key, left)
                 self._link.catch_up(source, self._target)
                 ours = read_elements(self._target, key, left)
-                if not (left := [name for name in left if theirs[name] != ours[name]]):
+                left = [name for name in left if not is_same_element(theirs[name], ours[name])]
+                if not left:
                     break
             differing += left
             if len(differing) > BUSY_KEYS_MAX:
@@ -286,9 +298,14 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
     sizes = measure(server, list(values))
     dumps = {key: ("DUMP", key) for key, size in sizes.items() if (size or 0) <= DUMP_BYTES_MAX}
     decoder = Decoder()
+    series = [key for key in dumps if values[key].type == TIME_SERIES]
+    errors = rollup_errors(server, series) if series else {}
     for key, payload in Budget(server).read(dumps, sizes):
         if values[key].type == JSON:
             contents, values[key].numbers = decoder.document(payload)
+        elif key in errors:
+            contents, values[key].numbers = decoder.rollup(payload)
+            values[key].error = errors[key]
         else:
             contents = decoder.contents(payload, 0)
         values[key].digest = hash(repr(contents))
@@ -328,10 +345,7 @@ def _match(one: Value, other: Value) -> bool:
     """
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
     is_same = None in (one.digest, other.digest) or (
-        one.digest == other.digest and all(map(_is_close, one.numbers, other.numbers))
+        one.digest == other.digest
+        and are_close(one.numbers, other.numbers, relative=FLOAT_TOLERANCE, absolute=one.error)
     )
     return (one == other and is_same) or (is_expiring and "none" in (one.type, other.type))
-
-
-def _is_close(one: float, other: float) -> bool:
-    return math.isclose(one, other, rel_tol=JSON_TOLERANCE)

@@ -244,6 +244,17 @@ def test_migrate_notices_an_update_that_redis_did_not_replicate(source, monkeypa
         migrations.migrate(source, ours, "--yes")
 
 
+@pytest.mark.parametrize(("update", "code"), [("1.0000002", 0), ("1.01", 1)])
+def test_migrate_allows_a_small_set_only_a_rounding_error(source, update, code):
+    """Redis does not replicate the update, so it stands in for a source that rounds differently."""
+    with replicas.running(shards=1) as ours, source.client() as client:
+        ask(client, "VADD", "k", "VALUES", 3, 1, -2, 3, "a", "NOQUANT")
+        migrations.migrate(source, ours, "--json")
+        ask(client, "VADD", "k", "VALUES", 3, update, -2, 3, "a", "NOQUANT")
+        assert state_of(ours) != state_of(source)
+        migrations.migrate(source, ours, "--yes", code=code)
+
+
 @pytest.mark.parametrize("dimension", [2, 40_000])
 def test_a_copy_reaches_a_redis_replica(source, dimension):
     with replicas.running() as ours, ours.client() as client:

@@ -35,6 +35,9 @@ class SeriesView:
     def retained(self) -> tuple[int, int, int]:
         """Return (count, first timestamp, last timestamp) of the unexpired samples."""
 
+    def samples(self) -> list[tuple[int, float]]:
+        """Return (timestamp, value) for each unexpired sample. O(samples)"""
+
     def chunks(self) -> list[tuple[int, int, int, int]]:
         """Return (first timestamp, last timestamp, sample count, size in bytes) per chunk."""
 

@@ -1,12 +1,12 @@
 """See view.pyi."""
 
-from struct import pack
+from struct import iter_unpack, pack
 
 from protocol.errors import CommandError
 from shards.modules.timeseries import model
 
 cimport cython
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer, buffer_free
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_pointer, entry_type
@@ -149,6 +149,16 @@ cdef class SeriesView:
             count -= chunk.count
         sample_after(self.series, -1, &first)
         return count, first.time, last_sample(self.series).time
+
+    def samples(self):
+        cdef Buffer out = Buffer(NULL, 0, 0)
+        cdef uint32_t i
+        for i in range(self.series.count):
+            read_chunk(chunk_at(self.series, i), retained_from(self.series), INT64_MAX, &out)
+        try:
+            return list(iter_unpack("qd", out.data[:out.used] if out.used else b""))
+        finally:
+            buffer_free(&out)
 
     def chunks(self):
         cdef const Chunk *chunk
