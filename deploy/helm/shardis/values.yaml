@@ -6,9 +6,13 @@ image:
   pullSecrets: [] # such as [{name: registry}]
 
 auth:
-  # A Secret with the key password, and optionally readonly-password and metrics-password.
+  # A Secret with the main password, and optionally those of the users readonly and metrics.
   # By default, the chart generates all three.
   existingSecret: ""
+  # Their keys in that Secret.
+  passwordKey: password
+  readonlyPasswordKey: readonly-password
+  metricsPasswordKey: metrics-password
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. Setting it switches all ports to TLS.
@@ -20,6 +24,8 @@ minSyncReplicas: 0
 
 # If this is empty, the server derives it from the memory limit below, and follows that limit.
 maxmemory: ""
+# How far a replica can fall behind without needing a full sync. It comes out of the memory limit.
+replBacklogSize: 64mb
 # More lines for shardis.conf.
 config: ""
 # Use whole CPUs: the limit sets the default numbers of shards and workers.
@@ -72,7 +78,9 @@ antiAffinity: required
 topologyKey: kubernetes.io/hostname
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 999

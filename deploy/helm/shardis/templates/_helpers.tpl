@@ -17,6 +17,19 @@
 {{ .Values.auth.existingSecret | default (include "shardis.name" .) }}
 {{- end }}
 
+{{/* Takes the root context, and "readonly", "metrics" or "" for the main password. */}}
+{{- define "shardis.passwordKey" -}}
+{{- $auth := (first .).Values.auth -}}
+{{- $user := last . -}}
+{{- $usual := printf "%s-password" $user | trimPrefix "-" -}}
+{{- $value := ternary "passwordKey" (printf "%sPasswordKey" $user) (empty $user) -}}
+{{- $key := get $auth $value | default $usual -}}
+{{- if and (ne $key $usual) (not $auth.existingSecret) -}}
+{{- fail (printf "auth.%s needs auth.existingSecret" $value) -}}
+{{- end -}}
+{{ $key }}
+{{- end }}
+
 {{- define "shardis.labels" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -27,7 +40,17 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: server
 {{- end }}
 
+{{/* Takes the root context and a component. The labels that selectors use cannot be overridden. */}}
+{{- define "shardis.podLabels" -}}
+{{- $own := include "shardis.labels" (first .) | fromYaml -}}
+{{- $_ := set $own "app.kubernetes.io/component" (last .) -}}
+{{ merge $own ((first .).Values.podLabels | default dict) | toJson }}
+{{- end }}
+
 {{- define "shardis.pod" -}}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
@@ -63,7 +86,9 @@ securityContext:
 {{- define "shardis.passwordEnv" -}}
 - name: SHARDCTL_PASSWORD
   valueFrom:
-    secretKeyRef: {name: {{ include "shardis.secret" . | quote }}, key: password}
+    secretKeyRef:
+      name: {{ include "shardis.secret" . | quote }}
+      key: {{ include "shardis.passwordKey" (list . "") | quote }}
 {{- end }}
 
 {{/* The image's group-member script turns these into a config file. */}}

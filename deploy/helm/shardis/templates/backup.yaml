@@ -20,9 +20,7 @@ spec:
       app.kubernetes.io/component: backup
   template:
     metadata:
-      labels:
-        {{- include "shardis.labels" . | nindent 8 }}
-        app.kubernetes.io/component: backup
+      labels: {{ include "shardis.podLabels" (list . "backup") }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "shardis.pod" . | nindent 6 }}

@@ -28,7 +28,9 @@ spec:
     - port: metrics
       basicAuth:
         username: {name: {{ include "shardis.name" . }}-metrics, key: username}
-        password: {name: {{ include "shardis.secret" . | quote }}, key: metrics-password}
+        password:
+          name: {{ include "shardis.secret" . | quote }}
+          key: {{ include "shardis.passwordKey" (list . "metrics") | quote }}
       {{- with .Values.tls.existingSecret }}
       scheme: https
       tlsConfig:

@@ -21,14 +21,14 @@ spec:
     rollingUpdate: null
     {{- end }}
   # Sentinels need up to 10 seconds to notice that a restarted replica is eligible again.
+  # Before Kubernetes 1.34, a rollout under podManagementPolicy Parallel does not wait for this.
   minReadySeconds: 15
   selector:
     matchLabels:
       {{- include "shardis.serverLabels" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "shardis.serverLabels" . | nindent 8 }}
+      labels: {{ include "shardis.podLabels" (list . "server") }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "shardis.pod" . | nindent 6 }}
@@ -77,7 +77,7 @@ spec:
               valueFrom:
                 secretKeyRef:
                   name: {{ include "shardis.secret" $ | quote }}
-                  key: {{ . }}-password
+                  key: {{ include "shardis.passwordKey" (list $ .) | quote }}
                   optional: true
             {{- end }}
             - {name: SHARDCTL_PORT, value: "6380"}
@@ -89,6 +89,7 @@ spec:
                 {{- else }}
                 maxmemory-auto yes
                 {{- end }}
+                repl-backlog-size {{ .Values.replBacklogSize | default "64mb" }}
                 tls-auth-clients {{ ternary "yes" "no" .Values.tls.authClients }}
                 {{- if .Values.metrics.enabled }}
                 dashboard-port 8379
