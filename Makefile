@@ -10,6 +10,7 @@ TESTS ?= tests
 CONFIG ?= configs/shardis.conf
 DASHBOARD ?= 8379
 IMAGE ?= shardis
+DROP_IN ?= $(IMAGE)$(if $(findstring :,$(notdir $(IMAGE))),-,:)drop-in
 SHARDIS_BUILD ?= release
 ORACLES ?= redis72 redis8 valkey9
 export SHARDIS_ORACLES ?= $(CURDIR)/build/oracles
@@ -40,7 +41,7 @@ ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build probes serve man docs reference release constraints image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
-.PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel test-kernel test-upgrade check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
+.PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel test-kernel test-image test-arm test-upgrade check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 define HELP
 build             Compile the extensions, after installing what they need into .venv
@@ -53,6 +54,8 @@ test-extended     Run the tests of tools, third-party libraries, the browser and
 test-distributed  Run the longer replication, Sentinel and cluster tests
 test-wheel        Install and start wheels with the newest Python and the oldest dependencies
 test-kernel       Run the server under a real kernel and systemd, in an emulated machine
+test-image        Build the Docker images and try them under Docker, in an emulated machine
+test-arm          Cross-compile for AArch64, and try that as a replica of this build, under emulation
 test-upgrade      Run the live and rolling upgrades from the last release, or the version in FROM
 soak              Run every test at full length, for several hours
 asan              Run tests under AddressSanitizer and UBSan: asan-unit, then asan-server
@@ -73,8 +76,8 @@ man               Build the man pages, in build/man
 reference         Regenerate the lists in docs/reference
 release           Build an sdist and a wheel, in dist
 constraints       Pin the image's dependencies to their newest permitted versions
-image             Build the Docker image, named IMAGE
-chart             Package the Helm chart, in dist
+image             Build the Docker images, named IMAGE and DROP_IN
+chart             Package the Helm chart in dist, for this version's image in the repository IMAGE
 clean             Delete everything that was built, and .venv
 endef
 
@@ -110,10 +113,11 @@ constraints: .stamps/test
 
 image:
 	docker build -f deploy/docker/Dockerfile -t $(IMAGE) .
+	docker build -f deploy/docker/Dockerfile -t $(DROP_IN) --target drop-in .
 
 chart: .stamps/python
 	@$(PY) -m scripts.oracles helm
-	@$$($(PY) -c 'from scripts.oracles import find; print(find("helm"))') package deploy/helm/shardis -d dist
+	@$(PY) -m scripts.chart $(IMAGE) dist
 
 oracles: .stamps/python
 	@$(PY) -m scripts.oracles $(ORACLES)
@@ -162,6 +166,16 @@ test-wheel: $(PROBES) .stamps/test
 # Needs root on Debian, and qemu-system-x86.
 test-kernel: $(PROBES) .stamps/test
 	@$(PY) -m pytest -n 0 -v -m slow $(if $(filter tests,$(TESTS)),tests/kernel/test_kernel.py,$(TESTS)) $(ARGS)
+
+# Needs root on Debian for x86-64, and the packages that .ci/guests lists.
+test-image:
+	@tests/image/guest $(ARGS)
+
+# Needs Debian 12 for x86-64, gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user.
+test-arm: $(PROBES) .stamps/test oracles
+	@tests/arm/cross-build $(ABSOLUTE_PY) build/arm
+	@cd build/arm && arm/bin/python tree/scripts/try_installed.py
+	@SHARDIS_ARM=$(CURDIR)/build/arm/arm/bin $(PY) -m pytest -n 0 -v -m slow tests/arm $(ARGS)
 
 test-upgrade: TESTERS = 2
 test-upgrade: $(PROBES) .stamps/test oracles

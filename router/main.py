@@ -40,6 +40,7 @@ from router.command_line import Finished, read_command_line
 from router.common import log
 from router.common.daemon import become_daemon, write_pidfile
 from router.common.directory import private_directory
+from router.common.ignored_password import ignored_password
 from router.common.listeners import ListenError, Listeners, check_backlog
 from router.common.log import logger
 from router.common.system import startup_obstacle, unwritable_directory
@@ -50,6 +51,7 @@ from router.config.auto_memory import (
     is_automatic,
     log_automatic_maxmemory,
 )
+from router.config.image import FLAVOR, IS_DROP_IN
 from router.config.sizing import default_shards
 from router.control.bus.striping import stripe_new_node
 from router.control.durability.aof.location import AofLocation
@@ -146,8 +148,10 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         # Unix socket.
         if not is_successor:
             place.claim()
-    except DirectoryInUse as error:
-        message = f"Can't open the data directory: {error}. Stop it, or choose another --dir"
+    except (DirectoryInUse, OSError) as error:
+        is_busy = isinstance(error, DirectoryInUse)
+        advice = "Stop it" if is_busy else f"Give user {os.geteuid()} access to it"
+        message = f"Can't open the data directory: {error}. {advice}, or choose another --dir"
         logger.critical("%s", message)
         if config["logfile"]:
             print(message, file=sys.stderr)
@@ -231,6 +235,16 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
             return 1
         finally:
             gc.enable()
+        if (
+            FLAVOR
+            and acl.default.nopass
+            and acl.default.enabled
+            and (problem := ignored_password(os.environ))
+        ):
+            if IS_DROP_IN:
+                logger.critical("%s", problem)
+                return 1
+            logger.warning("WARNING %s", problem)
         with contextlib.ExitStack() as stack:
             try:
                 directory = stack.enter_context(private_directory())

@@ -24,7 +24,9 @@ from router.common.listeners import ListenError, Listeners, describe
 from router.common.log import logger
 from router.common.pinned_code import pin
 from router.config import Config, ConfigError
+from router.config.image import IS_DROP_IN
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
+from router.control.process.titles import name_sentinel
 from sentinel.command_line import read_command_line
 from sentinel.commands import sentinel_table
 from sentinel.core.events import notify
@@ -68,6 +70,7 @@ def _run(system: System) -> int:
         listeners = Listeners()
         listeners.open(config.values)
         cleanup.callback(listeners.close, config.values)
+        name_sentinel(config)
         if not system.state.save():
             return 1
         if config["daemonize"] and not supervision:
@@ -121,7 +124,7 @@ def _set_up_log(config: Config) -> None:
     apply_diagnosis(config.values)
     port = config["port"] or config["tls-port"]
     logger.info("shardis %s, running mode=sentinel, port=%d", SHARDIS_VERSION, port)
-    if "bind" not in config.given:
+    if "bind" not in config.given and not IS_DROP_IN:
         logger.warning("Listening on loopback only. Set 'bind' so that other hosts can connect.")
 
 

@@ -22,3 +22,11 @@ jobs:
       - uses: ./.github/actions/setup
       # It fails if an oracle or a tool is missing. The tests with network namespaces need root.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+
+  arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: make test

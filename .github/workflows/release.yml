@@ -42,6 +42,18 @@ jobs:
     needs: version
     uses: ./.github/workflows/upgrade.yml
 
+  across-architectures:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: debian:12
+    steps:
+      - run: >-
+          apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git make
+          gcc libc6-dev python3-dev python3-venv gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+      - uses: actions/checkout@v5
+      - run: git config --global --add safe.directory "$PWD" && make test-arm ARGS=--fail-on-skip
+
   wheels:
     strategy:
       matrix:
@@ -63,7 +75,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
-      - run: make release chart
+      - run: make release chart IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
       - uses: actions/upload-artifact@v6
         with:
           name: sdist-and-chart
@@ -84,6 +96,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: make image IMAGE="shardis:${GITHUB_REF_NAME#v}"
       - run: .ci/try-image "shardis:${GITHUB_REF_NAME#v}"
+      - run: .ci/try-image "shardis:${GITHUB_REF_NAME#v}-drop-in"
       - run: docker save shardis | gzip >"shardis-image-${GITHUB_REF_NAME#v}-$ARCH.tar.gz"
         shell: bash # with pipefail
       - uses: actions/upload-artifact@v6
@@ -92,7 +105,7 @@ jobs:
           path: shardis-image-*.tar.gz
 
   push-image:
-    needs: [checks, limits, upgrade, wheels, sdist-and-chart, image]
+    needs: [checks, limits, upgrade, across-architectures, wheels, sdist-and-chart, image]
     runs-on: ubuntu-24.04
     permissions:
       packages: write
@@ -104,19 +117,23 @@ jobs:
       - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
         env:
           TOKEN: ${{ github.token }}
-      - name: Push the images that were tried, under one tag for both architectures
+      - name: Push the images that were tried, each under one tag for both architectures
         run: |
           version=${GITHUB_REF_NAME#v}
-          tag=ghcr.io/${GITHUB_REPOSITORY,,}:$version
+          repository=ghcr.io/${GITHUB_REPOSITORY,,}
           for arch in amd64 arm64; do
             docker load --input "shardis-image-$version-$arch.tar.gz"
-            docker tag "shardis:$version" "$tag-$arch"
-            docker push "$tag-$arch"
+            for tag in "$version" "$version-drop-in"; do
+              docker tag "shardis:$tag" "$repository:$tag-$arch"
+              docker push "$repository:$tag-$arch"
+            done
           done
-          docker buildx imagetools create --tag "$tag" "$tag-amd64" "$tag-arm64"
+          for image in "$repository:$version" "$repository:$version-drop-in"; do
+            docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          done
 
   publish:
-    needs: [checks, limits, upgrade, wheels, sdist-and-chart, image]
+    needs: [checks, limits, upgrade, across-architectures, wheels, sdist-and-chart, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -118,11 +118,12 @@ def private_directory() -> Iterator[PrivateDirectory]:
 
 
 def _base() -> str:
-    """Choose where to create the server's socket directory: TMPDIR, /tmp or XDG_RUNTIME_DIR.
+    """Choose where to create the server's socket directory: the first writable one of four.
 
-    XDG_RUNTIME_DIR is the last resort: it is removed at logout, and only root can recreate it.
+    XDG_RUNTIME_DIR comes late: it is removed at logout, and only root can recreate it. /dev/shm is
+    for a container with a read-only root file system.
     """
-    for name in (os.environ.get("TMPDIR"), "/tmp", os.environ.get("XDG_RUNTIME_DIR")):
+    for name in (os.environ.get("TMPDIR"), "/tmp", os.environ.get("XDG_RUNTIME_DIR"), "/dev/shm"):
         base = os.path.abspath(name) if name else ""
         if len(os.fsencode(base)) <= PATH_BYTES_MAX and os.access(base, os.W_OK | os.X_OK):
             return base

@@ -4,6 +4,7 @@
     key_groups      parses `key-group`, whose rules give keys an implied hash tag by prefix
     endpoints       parses HOST:PORT lists, and checks the sentinel directives for conflicts
     directives      the table: every directive of Redis 7.2, some newer ones, and our own
+    image           which of our container images the server runs in
     no_effect       directives without effect, and whether they are rejected
     scopes          which directives the servers of a sentinel group share
     newer           aliases and unimplemented directives of Redis 7.4, Redis 8 and Valkey

@@ -14,6 +14,7 @@ from protocol.settings.words import text_of
 from protocol.version import REDIS_VERSION
 from router.config.cache_databases import CacheDatabases
 from router.config.endpoints import Endpoints
+from router.config.image import IS_DROP_IN
 from router.config.key_groups import GroupRules
 from router.config.kinds import (
     INT_MIN,
@@ -197,9 +198,9 @@ DIRECTIVES: Final[tuple[Directive, ...]] = (
     # Network
     # Without a config file, redis-server listens on all interfaces and relies on protected-mode. We
     # default to the addresses in its stock redis.conf.
-    Directive("bind", Addresses(), "127.0.0.1 -::1", Mark.OUR_DEFAULT),
+    Directive("bind", Addresses(), "* -::*" if IS_DROP_IN else "127.0.0.1 -::1", Mark.OUR_DEFAULT),
     Directive("bind-source-addr", Text(unset=True), ""),
-    Directive("protected-mode", Bool(), "yes"),
+    Directive("protected-mode", Bool(), "no" if IS_DROP_IN else "yes"),
     Directive("port", PORT, "6379"),
     Directive("tcp-backlog", Integer(), "511", IMMUTABLE),
     Directive("unixsocket", Text(unset=True), "", IMMUTABLE),

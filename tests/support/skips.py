@@ -15,7 +15,6 @@ EXPECTED = {  # reasons that installing a tool cannot remove
     "release builds count no blocks",
     "sanitizers take their own time and memory",
     "SHARDIS_SCREENSHOTS is not set",
-    "the guest is built only on Debian for x86-64",
     "this machine has no address but loopback ones",
 }
 

@@ -12,5 +12,5 @@ runs:
     - uses: actions/cache@v5
       with:
         path: ~/.cache/shardis/extensions
-        key: extensions-${{ hashFiles('**/*.pyx', '**/*.pxd') }}
-        restore-keys: extensions-
+        key: extensions-${{ runner.arch }}-${{ hashFiles('**/*.pyx', '**/*.pxd') }}
+        restore-keys: extensions-${{ runner.arch }}-

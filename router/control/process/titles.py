@@ -65,6 +65,13 @@ def name_router(config: Config, template: str) -> None:
         set_title(title.encode("utf-8", "surrogateescape"))
 
 
+def name_sentinel(config: Config) -> None:
+    """Set a sentinel's process title, in the form that Redis uses."""
+    if config["set-proc-title"]:
+        title = f"{sys.argv[0]} {listen_address(config)} [sentinel]"
+        set_title(title.encode("utf-8", "surrogateescape"))
+
+
 def child_title(config: Config, role: str, index: int) -> bytes:
     """Return the title of a child process, or b"" to leave it unchanged."""
     if not config["set-proc-title"]:

@@ -1,5 +1,6 @@
 """INCRBYFLOAT parses, adds and formats C long doubles."""
 
+import numpy as np
 import pytest
 
 from protocol.errors import NAN_OR_INFINITY, NOT_FLOAT
@@ -33,8 +34,8 @@ def test_long_doubles_are_added_as_incrbyfloat_adds_them(
 ) -> None:
     result = parse(add(value, increment)).value
     if total is None:
-        assert len(result) == 4000  # the nearest long double is a little less
-        assert result[:5] == b"99999"
+        # The nearest long double has 64 significant bits on x86-64, and 113 on AArch64.
+        assert 0 < abs(int(result) - 10**4000) <= 10**4000 >> np.finfo(np.longdouble).nmant
     else:
         assert result == total
 

@@ -1,0 +1,1 @@
+"""Runs a build for AArch64 under qemu-user, beside the native one."""
