@@ -35,7 +35,8 @@ cdef extern from *:
 
     #if defined(__x86_64__)
     #include <immintrin.h>
-    #define VSET_WIDE static __attribute__((unused, target("avx2,fma,popcnt"), optimize("O2")))
+    /* At -O0, GCC 14 forgets a target that comes before `optimize`. */
+    #define VSET_WIDE static __attribute__((unused, optimize("O2"), target("avx2,fma,popcnt")))
     #define VSET_WIDEN(p) _mm256_cvtepi8_epi16(_mm_loadu_si128((const __m128i *)(p)))
     VSET_WIDE int32_t vset_int8_wide(const int8_t *a, const int8_t *b, size_t n) {
         __m256i lanes = _mm256_setzero_si256();

@@ -24,7 +24,7 @@ cdef extern from *:
     #if defined(__x86_64__)
     #include <immintrin.h>
     #include <math.h>
-    #define AVX2 __attribute__((target("avx2,fma"), optimize("O2")))
+    #define AVX2 __attribute__((optimize("O2"), target("avx2,fma")))
 
     AVX2 static inline float add_lanes(const __m256 *pair) {
         __m256 all = pair[0] + pair[1];
