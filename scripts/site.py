@@ -50,8 +50,8 @@ CHAPTERS = {
     "evaluate": ("comparison", "benchmarks", "compatibility", "migrating"),
     "reference": (
         *("commands", "directives", "shardctl", "info", "metrics", "glossary"),
-        *("configuration", "security", "memory", "sizing", "operations", "monitoring"),
-        *("troubleshooting", "persistence", "backup", "migrating"),
+        *("configuration", "security", "memory", "compression", "sizing", "operations"),
+        *("monitoring", "troubleshooting", "persistence", "backup", "migrating"),
         *("topologies", "availability", "replication", "sentinel", "cluster"),
         *("upgrading", "promises", "known-issues"),
     ),
