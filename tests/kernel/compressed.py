@@ -7,16 +7,16 @@ from unittest import mock
 from tests.kernel import scenarios, service
 from tests.kernel.service import MIB, NOISE, OK, call, info
 
-PAGE = NOISE[:10_000] + b"<td>a cell</td>\n" * 2500
+PAGE = NOISE[:16_400] + b"<td>a cell</td>\n" * 2100
 MEGABYTES = 256
 
 
 def run_compressed(scenario: str, *arguments: int) -> None:
-    """Run one of the usual scenarios with pages that compress to a fifth."""
-    service.start(MEGABYTES)
+    """Run one of the usual scenarios on a plain cache, with pages that compress to a third."""
+    service.start(MEGABYTES, is_plain=True)
     assert call("CONFIG", "SET", "compress-strings", "yes") == OK
     with mock.patch.object(service, "PAGE", PAGE):
-        getattr(scenarios, scenario)(*arguments)
+        getattr(scenarios, scenario)(True, *arguments)
     memory = info("memory")
     print({name: value for name, value in memory.items() if "compressed" in name})
     assert memory["used_memory_uncompressed"] > MEGABYTES * MIB, memory
