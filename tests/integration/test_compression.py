@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from dashboard.memory_metrics import memory_metrics
 from shards.keyspace.keyspace import FORCE_COMPRESSION
 from tests.checking.trials import trial
 from tests.support import timings
@@ -78,6 +79,9 @@ def test_info_shows_the_stored_and_the_plain_size(own_server):
     assert fields["compressed_strings_plain_bytes"] == "20000"
     assert 1600 < stored < 2000
     assert int(fields["used_memory_uncompressed"]) == int(fields["used_memory"]) + 20_000 - stored
+    metrics = {one.name: one.samples[0].value for one in memory_metrics(fields) if one.samples}
+    names = (f"shardis_compressed_strings{end}" for end in ("", "_stored_bytes", "_plain_bytes"))
+    assert [metrics[name] for name in names] == [2, stored, 20_000]
     assert int(call(server, "MEMORY", "USAGE", "a")[1:]) < 1100
     for command in "DUMP", "OBJECT ENCODING", "DEBUG DIGEST-VALUE":
         assert call(server, *command.split(), "a") == call(server, *command.split(), "before")
