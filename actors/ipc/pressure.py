@@ -180,7 +180,7 @@ class Pressure:
 
     @property
     def returning_bytes(self) -> int:
-        """The part of the shards' gaps that counts as room. None at REFUSE: some never return."""
+        """The part of the shards' new gaps that counts as room. 0 at REFUSE: some never return."""
         gaps = sum(self._gaps[process] for process in self._vitals.running())
         return gaps // 4 if self.level < Level.REFUSE else 0
 

@@ -82,7 +82,8 @@ class Reclaimer:
 
     def hurry(self) -> None:
         """Check now if memory is short, unless the work has already begun."""
-        PRESSURE.report_gaps(self._slack() - self.initial if PRESSURE.cache_limit else 0)
+        # Gaps that have survived a sweep, like those of sorted sets, are not about to return.
+        PRESSURE.report_gaps(self._slack() - self.baseline if PRESSURE.cache_limit else 0)
         if self._timer is not None and self._is_urgent:
             self._timer.cancel()
             self.check()
