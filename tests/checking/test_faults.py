@@ -50,6 +50,6 @@ def test_every_fault_on_every_commit_path(tmp_path, topology):
     steps = itertools.cycle(random.sample(cases, len(cases)))
     while time.monotonic() < deadline:
         seed += 1
-        with trial(topology, tmp_path / str(seed), seed, shards=random.randint(2, 4)) as run:
+        with trial(topology, tmp_path / str(seed), seed, shards=random.randint(1, 4)) as run:
             for step in itertools.islice(steps, STEPS_PER_TRIAL):
                 run.step(*step, has_witnesses=random.random() < 0.7, stalls=random.randint(1, 3))

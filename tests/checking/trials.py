@@ -15,6 +15,7 @@ from random import Random
 
 from tests.checking.clients import COMMIT_PATHS, MIXED, Clients
 from tests.checking.ledger import Outcome
+from tests.checking.multiplexed import Multiplexed
 from tests.sentinel.fleet import PATIENCE_SECONDS, Process
 from tests.sentinel.recorded_group import HOST, Group
 from tests.support import backups, processes
@@ -51,6 +52,7 @@ class Trial(Group):
         )
         self.clients = Clients(self._connect, writers=6, wait_for=2 * self.may_lose, seed=seed)
         self.enter_context(self.clients)
+        self.multiplexed = Multiplexed(self.clients, Random(seed))
 
     def _connect(self, turn):
         return RespClient(self.servers[turn % len(self.servers)].front)
@@ -189,3 +191,4 @@ def trial(topology, directory, seed=0, shards=2):
             print(this.logs())
             raise
         print(dict(this.clients.workload.served), dict(this.clients.workload.observed))
+        print(dict(this.multiplexed.counts))

@@ -127,7 +127,7 @@ LONG = [
     *files("meta", "launcher"),
     *files("integration", "busy_slots cache_databases cached_pages memory_pressure"),
     *files("integration", "eviction_rule_changes"),
-    *files("checking", "memory_pressure slow_scripts"),
+    *files("checking", "memory_pressure one_connection slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),
     *files("property", "chunked_values"),
