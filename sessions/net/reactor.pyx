@@ -505,6 +505,8 @@ cdef class Reactor(Poller):
             if tls is None:
                 return self._read_apart(session)
             is_apart, size = True, min(size, size_for_one_record(session.fd))
+        if unlikely(session.subscribed is not None) and not is_apart:
+            session.subscribed.arrivals = None      # they would lend their times to these bytes
         if tls is None:
             n = receive_stamped(session.fd, target, size, &session.arrived_ns)
             self._take(session, target, n, direct)
