@@ -880,6 +880,9 @@ cdef void open_others(lua_State *L) noexcept:
     open_patterns(L)
     lua_pop(L, 1)
     new_json(L)
+    if not reported.has_74:
+        lua_pushnil(L)
+        lua_setfield(L, -2, b"decode_array_with_array_mt")
     lua_setfield(L, LUA_GLOBALSINDEX, b"cjson")
     lua_newtable(L)
     open_structs(L)

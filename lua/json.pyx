@@ -1,8 +1,9 @@
 """The library `cjson`: JSON as lua-cjson 2.1 reads and writes it, settings and errors included.
 
-A table is an array if its keys are positive integers; an empty one is an object. null is a light
-userdata. Numbers are written with 14 digits. What is read may have what strtod takes (hex, nan,
-inf) unless decode_invalid_numbers says no.
+A table is an array if its keys are positive integers; an empty one is an object. As in Redis 8, a
+table is also an array if its metatable has __is_cjson_array. null is a light userdata.
+Numbers are written with 14 digits. What is read may have what strtod takes (hex, nan, inf)
+unless decode_invalid_numbers says no.
 """
 
 from libc.math cimport floor, isinf, isnan
@@ -18,10 +19,12 @@ from lua.api cimport (
     lua_pushstring, lua_pushvalue, lua_rawgeti, lua_rawset, lua_rawseti, lua_setfield, lua_State,
     lua_toboolean, lua_tolstring, lua_tonumber, lua_touserdata, lua_type, lua_typename,
     lua_CFunction, luaL_argerror, luaL_checkinteger, luaL_checklstring, luaL_checkoption,
-    luaL_error, upvalue, LUA_REGISTRYINDEX, lua_rawget,
+    luaL_error, upvalue, LUA_REGISTRYINDEX, lua_rawget, lua_getfield, lua_getmetatable, lua_objlen,
+    lua_setmetatable,
 )
 from lua.machine cimport machine
 from lua.pacing cimport VALUE_WORK, pace
+from lua.sandbox cimport protect
 from lua.scratch cimport (
     scratch_append, scratch_begin, scratch_byte, scratch_push, scratch_reserve,
 )
@@ -34,6 +37,11 @@ cdef enum:
     INVALID_REFUSED = 0         # of encode_invalid_numbers
     INVALID_WRITTEN = 1
     INVALID_NULL = 2
+    DECODES_INVALID = 1         # of Settings.decoding
+    MARKS_ARRAYS = 2
+
+cdef const char *ARRAY_MARK = b"__is_cjson_array"
+cdef char array_metatable_key   # in the registry, by its address
 
 cdef struct Settings:
     int sparse_convert
@@ -42,7 +50,7 @@ cdef struct Settings:
     int encode_depth_max
     int decode_depth_max
     int encode_invalid
-    int decode_invalid
+    int decoding
     int precision
     int keep_buffer
 
@@ -94,6 +102,13 @@ cdef int named_setting(lua_State *L, int index, int *setting, const char **names
     return 1
 
 
+cdef int flag_setting(lua_State *L, int *flags, int flag) noexcept:
+    cdef int is_set = flags[0] & flag != 0
+    named_setting(L, 1, &is_set, SWITCH)
+    flags[0] = flags[0] | flag if is_set else flags[0] & ~flag
+    return 1
+
+
 cdef int encode_sparse_array(lua_State *L) noexcept:
     cdef Settings *settings = settings_of(L, 3)
     named_setting(L, 1, &settings.sparse_convert, SWITCH)
@@ -123,7 +138,11 @@ cdef int encode_invalid_numbers(lua_State *L) noexcept:
 
 
 cdef int decode_invalid_numbers(lua_State *L) noexcept:
-    return named_setting(L, 1, &settings_of(L, 1).decode_invalid, SWITCH)
+    return flag_setting(L, &settings_of(L, 1).decoding, DECODES_INVALID)
+
+
+cdef int decode_array_with_array_mt(lua_State *L) noexcept:
+    return flag_setting(L, &settings_of(L, 1).decoding, MARKS_ARRAYS)
 
 
 # -- writing
@@ -209,13 +228,26 @@ cdef int array_size(lua_State *L, const Settings *settings) noexcept:
     return last
 
 
+cdef bint is_marked_array(lua_State *L) noexcept:
+    """Whether the metatable of the table on top makes it an array."""
+    cdef size_t written = scratch_begin(L)
+    if not lua_getmetatable(L, -1):
+        return False
+    lua_getfield(L, -1, ARRAY_MARK)
+    machine(L).scratch.used = written       # an __index function may have caught an error
+    cdef bint is_marked = lua_toboolean(L, -1)
+    lua_pop(L, 2)
+    return is_marked
+
+
 cdef void put_table(lua_State *L, const Settings *settings, int depth) noexcept:
     cdef int size, i, kind
     cdef bint first = True
     if depth > settings.encode_depth_max or not lua_checkstack(L, 4):
         luaL_error(L, b"Cannot serialise, excessive nesting (%d)", depth)
-    size = array_size(L, settings)
-    if size > 0:
+    cdef bint is_marked = is_marked_array(L)
+    size = <int>lua_objlen(L, -1) if is_marked else array_size(L, settings)
+    if size > 0 or is_marked:
         scratch_byte(L, c"[")
         for i in range(size):
             if i:
@@ -451,7 +483,7 @@ cdef Token next_token(lua_State *L, Reader *reader) noexcept:
     if c == c'"':
         return read_string(L, reader)
     if c == c"-" or c"0" <= c <= c"9":
-        if not reader.settings.decode_invalid and is_invalid_number(reader.at):
+        if not reader.settings.decoding & DECODES_INVALID and is_invalid_number(reader.at):
             return bad(reader, b"invalid number")
         return read_number(reader)
     if strncmp(reader.at, b"true", 4) == 0 or strncmp(reader.at, b"false", 5) == 0:
@@ -463,7 +495,7 @@ cdef Token next_token(lua_State *L, Reader *reader) noexcept:
         reader.token = NULL_
         reader.at += 4
         return NULL_
-    if memchr(b"fiInNt+", c, 7) != NULL and reader.settings.decode_invalid \
+    if memchr(b"fiInNt+", c, 7) != NULL and reader.settings.decoding & DECODES_INVALID \
             and is_invalid_number(reader.at):
         return read_number(reader)
     return bad(reader, b"invalid token")
@@ -511,6 +543,10 @@ cdef void push_object(lua_State *L, Reader *reader) noexcept:
 cdef void push_array(lua_State *L, Reader *reader) noexcept:
     cdef int i = 1
     descend(L, reader)
+    if reader.settings.decoding & MARKS_ARRAYS:
+        lua_pushlightuserdata(L, &array_metatable_key)
+        lua_rawget(L, LUA_REGISTRYINDEX)
+        lua_setmetatable(L, -2)
     if next_token(L, reader) == ARRAY_END:
         reader.depth -= 1
         return
@@ -583,6 +619,16 @@ cdef char *json_settings(lua_State *L, size_t *size) noexcept:
     return settings
 
 
+cdef void add_array_metatable(lua_State *L) noexcept:
+    """All decoded arrays share it, so it is read-only."""
+    lua_pushlightuserdata(L, &array_metatable_key)
+    lua_newtable(L)
+    lua_pushboolean(L, True)
+    lua_setfield(L, -2, ARRAY_MARK)
+    protect(L)
+    lua_rawset(L, LUA_REGISTRYINDEX)
+
+
 cdef int new_json(lua_State *L) noexcept:
     cdef Settings *settings
     cdef size_t size = 0
@@ -592,12 +638,13 @@ cdef int new_json(lua_State *L) noexcept:
         lua_pushlightuserdata(L, &registry_key)
         lua_pushvalue(L, -2)
         lua_rawset(L, LUA_REGISTRYINDEX)
+        add_array_metatable(L)
     settings.sparse_convert = 0
     settings.sparse_ratio = 2
     settings.sparse_safe = 10
     settings.encode_depth_max = settings.decode_depth_max = 1000
     settings.encode_invalid = INVALID_REFUSED
-    settings.decode_invalid = 1
+    settings.decoding = DECODES_INVALID
     settings.precision = 14
     settings.keep_buffer = 1
     add(L, b"encode", encode)
@@ -609,6 +656,7 @@ cdef int new_json(lua_State *L) noexcept:
     add(L, b"encode_keep_buffer", encode_keep_buffer)
     add(L, b"encode_invalid_numbers", encode_invalid_numbers)
     add(L, b"decode_invalid_numbers", decode_invalid_numbers)
+    add(L, b"decode_array_with_array_mt", decode_array_with_array_mt)
     add(L, b"new", new_json)
     lua_pop(L, 1)
     lua_pushlightuserdata(L, NULL)
