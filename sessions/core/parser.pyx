@@ -260,6 +260,8 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             dispatcher.counts.commands += 1
             session.begin_multi()
             session.reply_here(b"+OK\r\n", 5)
+        elif spec.place == PLACE_SESSION and unlikely(awaits_changes(session, spec)):
+            break
         elif spec.place == PLACE_SESSION and not awaits_redirects(session, spec):
             dispatcher.finish(session)
             if unlikely(session.state & STATE_CLOSING):
@@ -271,6 +273,12 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             session.unparsed = n - position - dispatcher.scan.length
             if id == dispatcher.exec_id and session.attention & ATTENTION_MULTI:
                 note_exec_exposure(session)
+            if spec.flags & FLAG_PUBSUB and (
+                    length := queue_changes(session, spec, data + position, n - position)):
+                position += length
+                id = session.last_command
+                session._check_output()
+                continue
             if host_command(session, spec, raw) == HOLD:
                 break
             if spec.flags & FLAG_PUBSUB and dispatcher.subscriptions is not None:
@@ -362,6 +370,31 @@ cdef int32_t translate(Session session, int32_t id, const char **raw, size_t *le
     raw[0] = out.data
     length[0] = out.used
     return dispatcher.table.lookup(out.data, dispatcher.scan.spans, dispatcher.scan.argc)
+
+
+cdef size_t queue_changes(Session session, const CommandSpec *spec, const char *data,
+                          size_t n) except? 0:
+    """Send the scanned change of subscriptions, and adjacent ones, without stopping the session.
+
+    Returns their length, or 0 if it needs a barrier (sessions/push/queued_changes.pxd).
+    """
+    cdef DispatcherBase dispatcher = session.dispatcher
+    dispatcher.finish(session)
+    if dispatcher.subscriptions is None or spec.renamed or session.state:
+        return 0
+    session.asked_ns = session._arrival(data + dispatcher.scan.length)
+    return dispatcher.subscriptions.queue(
+        session, PyMemoryView_FromMemory(<char *>data, n, PyBUF_READ))
+
+
+cdef bint awaits_changes(Session session, const CommandSpec *spec) except -1:
+    """Stop the session if the command could affect the messages of its queued subscriptions."""
+    if likely(session.subscribed is None) or <int32_t>spec.id == session.dispatcher.ping_id or (
+            not session.dispatcher.subscriptions.has_queued(session)):
+        return False
+    session.waits_for_barrier = True
+    session.state |= STATE_BARRIER
+    return True
 
 
 cdef inline bint gets_invalidations(Session session) except -1:

@@ -54,8 +54,9 @@ cdef class ClientPushes(ClientOutput):
         while sequence != self.ring.head:
             sequence -= 1
             pending = ring_at(&self.ring, sequence)
-            if pending.shard < -1 and not pending.done:
-                # A cross-shard command, which may have read from this shard already.
+            if pending.shard < 0 and not pending.done:
+                # A cross-shard command, which may have read from this shard already; or a change
+                # of subscriptions, whose confirmation a redirected invalidation must follow.
                 sequence += 1
                 if sequence == self.ring.tail:
                     self.open_pending(-1, 0, 0, False).done = True

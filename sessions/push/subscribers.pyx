@@ -2,6 +2,7 @@
 
 import sys
 
+from protocol.commands import F
 from protocol.errors import CommandError
 
 cimport cython
@@ -36,6 +37,7 @@ cdef enum:
 cdef uint32_t PIPELINED_ATTENTION = (
     ATTENTION_SUBSCRIBED | ATTENTION_ACL | ATTENTION_FEED | ATTENTION_REFUSE
     | ATTENTION_PAUSE_WRITE)
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef bytes EVENT_PREFIX = b"__key"
 
 
@@ -135,10 +137,12 @@ cdef int execute(Subscribers subscribers, Change change, Verb verb, list names,
                 discard(own, name)
             if verb.joins == change.joins:
                 changed[name] = change.asked_ns
-                subscribers.put(verb.kind, name, session, change)
+                if not change.is_queued:
+                    subscribers.put(verb.kind, name, session, change)
             else:
                 del changed[name]
-                settle(subscribers, verb.kind, name, session, verb.joins)
+                if not change.is_queued:
+                    settle(subscribers, verb.kind, name, session, verb.joins)
         confirm(session, verb, name, out)
     return 0
 
@@ -180,14 +184,41 @@ cdef bint is_redirected(Session session, const CommandSpec *spec, const char *ra
         spec, raw, &dispatcher.scan, cluster_flags(session), dispatcher.now_ms, None) is not None
 
 
-cdef int remember_left(Subscribed own, uint8_t kind, dict names) except -1:
+cdef int remember_left(Subscribed own, uint8_t kind, dict names, int64_t time_ns) except -1:
     """A new subscription must not replay the messages that the old one has delivered."""
     if own.left is None:
         own.left = {}
     if len(own.left.setdefault(kind, {})) >= LEFT_MAX:
         own.left[kind] = {}
-    own.left[kind].update(dict.fromkeys(names, clock_ns(CLOCK_MONOTONIC)))
+    cdef dict times = own.left[kind]
+    for name in names:
+        times[name] = time_ns
     return 0
+
+
+cdef bint may_extend(Session session) noexcept:
+    return (not session.attention & ~PIPELINED_ATTENTION
+            and session.dispatcher.scan.length <= <size_t>PIPELINE_BYTES_MAX)
+
+
+cdef Change new_change(Subscribers subscribers, Session session):
+    cdef Change change = Change.__new__(Change)
+    if session.subscribed is None:
+        session.subscribed = Subscribed()
+        subscribers.alone[session] = {session: None}
+    change.session, change.by_kind = session, [{}, {}, {}]
+    change.asked_ns = monotonic_time(session.asked_ns)
+    return change
+
+
+cdef set acknowledged_names(Subscribers subscribers, Session session, int kind):
+    """A client's names before its queued changes."""
+    cdef Change change
+    cdef set names = set() if session.subscribed is None else set(session.subscribed.by_kind[kind])
+    for change in reversed(subscribers.queued.get(session, ())):
+        assert all([(name in names) == change.joins for name in change.by_kind[kind]])
+        names.symmetric_difference_update(change.by_kind[kind])
+    return names
 
 
 @cython.final
@@ -201,6 +232,7 @@ cdef class Subscribers:
     def __cinit__(self):
         self.by_kind = [{}, {}, {}]
         self.alone = {}
+        self.queued = {}
         self.event_names = set()
 
     cdef int put(self, uint8_t kind, bytes name, Session session, Change change) except -1:
@@ -236,15 +268,16 @@ cdef class Subscribers:
 
     cdef Change begin(self, Session session, bytes word, list names, Buffer *out):
         cdef Verb verb = VERBS[word]
-        cdef Change change = Change.__new__(Change)
-        if session.subscribed is None:
-            session.subscribed = Subscribed()
-            self.alone[session] = {session: None}
-        change.session, change.alone, change.by_kind = session, {session: change}, [{}, {}, {}]
+        cdef Change change = new_change(self, session)
+        change.alone = {session: change}
         change.joins, change.is_sharded = verb.joins, verb.kind == TO_SHARD_CHANNEL
-        change.asked_ns = monotonic_time(session.asked_ns)
         execute(self, change, verb, names, out)
         update_mode(session)
+        return change
+
+    cdef Change begin_queued(self, Session session):
+        cdef Change change = new_change(self, session)
+        change.is_queued = True
         return change
 
     cdef Py_ssize_t extend(self, Change change, const char *data, size_t n) except -1:
@@ -266,7 +299,7 @@ cdef class Subscribers:
                 break
             raw = <const char *>found.inline_.data if found.is_inline else data + at
             id = dispatcher.table.lookup(raw, found.spans, found.argc) if found.argc else -1
-            if id < 0:
+            if id < 0 or not dispatcher.table.specs[id].flags & FLAG_PUBSUB:
                 break
             spec = &dispatcher.table.specs[id]
             if verb is None or id != session.last_command:
@@ -279,6 +312,8 @@ cdef class Subscribers:
             asked_ns = session._arrival(raw + found.length)
             if asked_ns != session.asked_ns:
                 session.asked_ns, change.asked_ns = asked_ns, monotonic_time(asked_ns)
+            if at == 0 and change.is_queued:
+                change.joins, change.is_sharded = verb.joins, verb.kind == TO_SHARD_CHANNEL
             if not fits(change, verb, names) or (
                     change.is_sharded and is_redirected(session, spec, raw, names)):
                 break
@@ -293,7 +328,7 @@ cdef class Subscribers:
         update_mode(session)
         return at
 
-    cdef int complete(self, Change change) except -1:
+    cdef int complete(self, Change change, int64_t time_ns) except -1:
         cdef Session session = change.session
         cdef dict names, receivers
         cdef uint8_t kind
@@ -301,10 +336,11 @@ cdef class Subscribers:
             names = change.by_kind[kind]
             for name in names:
                 receivers = (<dict>self.by_kind[kind]).get(name)
-                if receivers is not None and receivers.get(session) is change:  # or it has left
+                if change.is_queued or (
+                        receivers is not None and receivers.get(session) is change):  # or it left
                     settle(self, kind, name, session, change.joins)
             if names and not change.joins and session.subscribed is not None:
-                remember_left(session.subscribed, kind, names)
+                remember_left(session.subscribed, kind, names, time_ns)
         change.alone = None     # a reference cycle
         return 0
 
@@ -318,17 +354,20 @@ cdef class Subscribers:
         cdef Session session
         cdef Change change
         cdef int64_t size = 0
+        cdef dict acknowledged = {}
+        assert all(self.queued.values()) and self.queued.keys() <= self.alone.keys()
         for session, receivers in self.alone.items():
             assert receivers == {session: None}
-            for kind, names in enumerate(session.subscribed.by_kind):
-                assert all([session in self.by_kind[kind][name] for name in names])
+            for kind in range(3):
+                own = acknowledged[session, kind] = acknowledged_names(self, session, kind)
+                assert all([session in self.by_kind[kind][name] for name in own])
         for kind, names in enumerate(self.by_kind):
             for name, receivers in names.items():
                 assert receivers
                 assert ((kind, name) in self.event_names) == may_match_events(kind, name)
                 for others, (session, change) in enumerate(receivers.items()):
                     size += subscription_bytes(name, others)
-                    own = () if session.subscribed is None else session.subscribed.by_kind[kind]
+                    own = acknowledged.get((session, kind), ())
                     assert (name in own) == (change is None or change.joins)
         assert size == self.entry_bytes
         assert self.removal_names == sum([matches_only_removals(n) for _, n in self.event_names])

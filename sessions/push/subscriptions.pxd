@@ -8,9 +8,10 @@
 Contract
 1. A client hears what a shard publishes after the shard has learned of its SUBSCRIBE and before
    it has learned of its UNSUBSCRIBE: exactly what that shard has counted it for.
-2. A client has one change in flight, which covers consecutive commands (subscribers.pxd), and
-   nothing else unanswered (Place.HOST: a barrier). Messages that arrive before a SUBSCRIBE is
-   confirmed follow the confirmation (Subscribed.after_reply).
+2. A change covers consecutive commands (subscribers.pxd). With one shard, it is pipelined like any
+   command (queued_changes.pxd). Otherwise its client has nothing else unanswered (Place.HOST: a
+   barrier), and messages that arrive before a SUBSCRIBE is confirmed follow the confirmation
+   (Subscribed.after_reply).
    The time of arrival makes up for a SUBSCRIBE that was slow on its way: a shard also sends what it
    has published since (shards/lane/recent).
 3. With several shards, what has come from all of them is delivered in the order in which it was
@@ -34,6 +35,7 @@ from sessions.push.subscribers cimport Change, Subscribers
 
 cdef class Subscriptions:
     cdef object dispatcher              # it has `hearing_shards` and `send_subscriptions`
+    cdef bint may_queue                 # and `may_queue_change` and `queue_subscriptions`
     cdef Subscribers subscribers
     cdef readonly list by_kind          # that of `subscribers`
     cdef dict changes                   # number -> Change that was announced
@@ -63,5 +65,5 @@ cdef class Subscriptions:
     cdef bint _gather(self, dict receivers) except -1
     cdef bint _all_listen(self) except -1
     cdef int release(self) except -1
-    cdef int _known(self, Change change, int32_t shard) except -1
+    cdef int _known(self, Change change, int32_t shard, int64_t time_ns) except -1
     cdef int _finish(self, Change change) except -1

@@ -14,8 +14,8 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
     MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_SUBSCRIBE, FORWARD_KNOWN, FORWARD_LOST, FORWARD_MESSAGE,
-    FORWARD_MISSED, FORWARD_SHARD_MESSAGE, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL, ForwardEntry,
-    ForwardHeader, ReadHeader, SubscribeHeader, SubscriptionEntry,
+    FORWARD_MISSED, FORWARD_SHARD_MESSAGE, RUN_REPLY_OFF, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL,
+    ForwardEntry, ForwardHeader, ReadHeader, SubscribeHeader, SubscriptionEntry,
 )
 from protocol.glob cimport glob_match
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
@@ -28,7 +28,8 @@ from sessions.buffers.output cimport (
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport STATE_CLOSED, Session, Subscribed
 from sessions.push.ordering cimport FORWARD_HOLD, FORWARD_LIFT, FORWARD_SERIAL, MessageOrder
-from sessions.push.subscribers cimport Change, Subscribers, is_counted, update_mode
+from sessions.push.queued_changes cimport confirm_queued, enqueue, must_hold, output_before
+from sessions.push.subscribers cimport Change, Subscribers, is_counted, may_extend, update_mode
 
 cdef enum:
     MESSAGE_KEEP_BYTES = 65536
@@ -63,8 +64,18 @@ cdef class Entries:
         buffer_append(&self.data, &entry, sizeof(entry))
         buffer_append(&self.data, PyBytes_AS_STRING(name), entry.length)
 
+    cdef int add_change(self, Change change) except -1:
+        cdef uint8_t kind
+        for kind in range(3):
+            for name in <dict>change.by_kind[kind]:
+                self.add(kind, name, 1 if change.joins else -1)
+        return 0
+
+    cdef bytes to_bytes(self):
+        return PyBytes_FromStringAndSize(self.data.data, self.data.used)
+
     cdef int send(self, dispatcher, shards, uint32_t number=0, int64_t since_ns=0) except -1:
-        data = PyBytes_FromStringAndSize(self.data.data, self.data.used)
+        data = self.to_bytes()
         for shard in shards:
             dispatcher.send_subscriptions(shard, number, data, since_ns)
         return 0
@@ -85,20 +96,72 @@ cdef int64_t replay_start(Change change) except? -1:
     return earliest
 
 
-cdef int send_change(Subscriptions self, Change change) except -1:
-    cdef Entries entries = Entries()
-    cdef uint8_t kind
-    change.session.subscribed.change = None
-    change.missing = set(self.dispatcher.hearing_shards())
-    for kind in range(3):
-        for name in <dict>change.by_kind[kind]:
-            entries.add(kind, name, 1 if change.joins else -1)
-    if not entries.data.used or not change.missing:
-        self.dispatcher.host.loop.call_soon(self._finish_later, change)
-        return 0
+cdef int add_missed(Change change, int64_t time_ns, bytes channel, bytes message,
+                    list pushes) except -1:
+    """Append (time, push) for each new name that gets a replayed message. O(patterns)"""
+    cdef bytes push
+    matches = [(<int>(TO_SHARD_CHANNEL if change.is_sharded else TO_CHANNEL), channel)]
+    for name in <dict>change.by_kind[<int>TO_PATTERN]:
+        if glob_match(name, PyBytes_GET_SIZE(name), channel, len(channel), False):
+            matches.append((<int>TO_PATTERN, name))
+    for kind, name in matches:
+        if 0 < change.by_kind[kind].get(name, 0) <= time_ns:
+            push = push_head(kind, name, channel) + bulk(message)
+            pushes.append((time_ns, push if change.session.resp == 2 else b">" + push[1:]))
+    return 0
+
+
+cdef int number_change(Subscriptions self, Change change) except -1:
     self.number = (self.number + 1) & 0x7FFFFFFF or 1
     change.number = self.number
     self.changes[change.number] = change
+    return 0
+
+
+cdef int queue_change(Subscriptions self, Change change) except -1:
+    """Even a change without names is sent: its confirmations need their place among messages."""
+    cdef Entries entries = Entries()
+    entries.add_change(change)
+    number_change(self, change)
+    change.missing = {0}
+    change.since_ns = replay_start(change) if change.joins else 0
+    self.dispatcher.queue_subscriptions(
+        change.session, change.number, entries.to_bytes(), change.since_ns)
+    return enqueue(self.subscribers, change)
+
+
+cdef int finish_queued(Subscriptions self, Change change, int64_t time_ns) except -1:
+    """The shard has applied a client's oldest queued change at this time, or has died."""
+    cdef Session session = change.session
+    cdef list pushes = change.held
+    changes = self.subscribers.queued[session]
+    oldest = changes.popleft()
+    assert oldest is change
+    del self.changes[change.number]
+    self.channel = None
+    if change.missed is not None:
+        replay_start(change)    # an UNSUBSCRIBE in front of it may have completed since it was sent
+        pushes = pushes or []
+        for published_ns, channel, message in change.missed:
+            add_missed(change, published_ns, channel, message, pushes)
+    self.subscribers.complete(change, time_ns)
+    if not changes:
+        del self.subscribers.queued[session]
+        update_mode(session)
+        if session.state & STATE_CLOSED:
+            self.leave(session)
+    return confirm_queued(change, pushes)
+
+
+cdef int send_change(Subscriptions self, Change change) except -1:
+    cdef Entries entries = Entries()
+    change.session.subscribed.change = None
+    change.missing = set(self.dispatcher.hearing_shards())
+    entries.add_change(change)
+    if not entries.data.used or not change.missing:
+        self.dispatcher.host.loop.call_soon(self._finish_later, change)
+        return 0
+    number_change(self, change)
     entries.send(self.dispatcher, list(change.missing), change.number,
                  replay_start(change) if change.joins else 0)
     for shard in range(self.order.shards if self.order.waiting else 0):
@@ -109,8 +172,9 @@ cdef int send_change(Subscriptions self, Change change) except -1:
 
 @cython.final
 cdef class Subscriptions:
-    def __cinit__(self, dispatcher):
+    def __cinit__(self, dispatcher, bint may_queue=False):
         self.dispatcher = dispatcher
+        self.may_queue = may_queue
         self.subscribers = Subscribers()
         self.by_kind = self.subscribers.by_kind
         self.changes = {}
@@ -162,6 +226,29 @@ cdef class Subscriptions:
         send_change(self, change)
         return consumed
 
+    def queue(self, Session session not None, memoryview rest not None):
+        """Start a queued change with the scanned command, which begins `rest`.
+
+        Returns the bytes consumed, or 0 if the command has to be a barrier.
+        """
+        cdef Py_buffer *view = PyMemoryView_GET_BUFFER(rest)
+        if not (
+            self.may_queue and may_extend(session) and not session.run_flags & RUN_REPLY_OFF
+            # No message may overtake an invalidation, which has to wait for the reads behind it.
+            and session.tracker is None and session.id not in self.dispatcher.trackers.targets
+            and session.monitoring is None and self.dispatcher.may_queue_change(session)
+        ):
+            return 0
+        self.speaks(session)
+        cdef Change change = self.subscribers.begin_queued(session)
+        consumed = self.subscribers.extend(change, <const char *>view.buf, view.len)
+        if consumed:
+            queue_change(self, change)
+        return consumed
+
+    def has_queued(self, Session session not None):
+        return session in self.subscribers.queued
+
     def confirm(self, Session session not None, bytes reply not None):
         """Answer a command that has changed what a client hears; even with CLIENT REPLY OFF."""
         cdef Subscribed mine = session.subscribed
@@ -174,7 +261,9 @@ cdef class Subscriptions:
     def _finish_later(self, Change change):
         self._finish(change)
 
-    cdef int _known(self, Change change, int32_t shard) except -1:
+    cdef int _known(self, Change change, int32_t shard, int64_t time_ns) except -1:
+        if change.is_queued:
+            return finish_queued(self, change, time_ns)
         change.missing.discard(shard)
         if not change.missing:
             self._finish(change)
@@ -185,7 +274,7 @@ cdef class Subscriptions:
         cdef Subscribed mine = change.session.subscribed
         self.changes.pop(change.number, None)
         self.channel = None
-        self.subscribers.complete(change)
+        self.subscribers.complete(change, clock_ns(CLOCK_MONOTONIC))
         if mine is not None and change.replies.used:
             replies = PyBytes_FromStringAndSize(change.replies.data, change.replies.used)
             mine.after_reply = [(0, replies), *(mine.after_reply or ())]
@@ -197,7 +286,7 @@ cdef class Subscriptions:
         cdef Subscribed mine = session.subscribed
         cdef Entries entries = Entries()
         cdef int kind
-        if mine is None:
+        if mine is None or session in self.subscribers.queued:     # then `finish_queued` calls it
             return
         self.channel = None
         self.speaking.discard(session)
@@ -251,6 +340,9 @@ cdef class Subscriptions:
                     clients += change is None or change.joins
                 if clients:
                     entries.add(kind, name, clients)
+        for changes in self.subscribers.queued.values():
+            for change in changes:
+                entries.add_change(change)
         if entries.data.used or awaited:
             entries.send(self.dispatcher, [shard])
 
@@ -261,7 +353,7 @@ cdef class Subscriptions:
         is_lost = self.order.drop_holds(shard)
         for change in list(self.changes.values()):
             if shard in change.missing and not self.order.confirm_last(shard, change.number):
-                self._known(change, shard)
+                self._known(change, shard, clock_ns(CLOCK_MONOTONIC))
         if is_lost:     # their transactions may still commit
             self.close_all(f"shard {shard} was lost with messages for them")
 
@@ -344,7 +436,7 @@ cdef class Subscriptions:
         elif entry.kind == FORWARD_KNOWN:
             change = self.changes.get(entry.number)
             if change is not None:
-                self._known(change, shard)
+                self._known(change, shard, entry.time_ns)
         elif entry.kind == FORWARD_MISSED:
             change = self.changes.get(entry.number)
             if change is not None and change.session.subscribed is not None:
@@ -356,22 +448,13 @@ cdef class Subscriptions:
     cdef int _catch_up(self, Change change, const ForwardEntry *entry, const char *body) except -1:
         """After the answer to its SUBSCRIBE, a client gets a message that was faster. O(names)"""
         cdef Subscribed mine = change.session.subscribed
-        cdef bytes channel = PyBytes_FromStringAndSize(body, entry.channel)
-        cdef bytes message = bulk(PyBytes_FromStringAndSize(body + entry.channel, entry.message))
-        cdef bytes push
-        if mine.after_reply is None:
-            return 0                # it was reset meanwhile
-        matches = [(<int>(TO_SHARD_CHANNEL if change.is_sharded else TO_CHANNEL), channel)]
-        for name in <dict>change.by_kind[<int>TO_PATTERN]:
-            if glob_match(name, PyBytes_GET_SIZE(name), body, entry.channel, False):
-                matches.append((<int>TO_PATTERN, name))
-        for kind, name in matches:
-            if not 0 < change.by_kind[kind].get(name, 0) <= entry.time_ns:
-                continue
-            push = push_head(kind, name, channel) + message
-            if change.session.resp != 2:
-                push = b">" + push[1:]
-            mine.after_reply.append((entry.time_ns, push))
+        cdef bytes channel = body[:entry.channel]
+        cdef bytes message = body[entry.channel:entry.channel + entry.message]
+        if change.is_queued:
+            change.missed = change.missed or []
+            change.missed.append((entry.time_ns, channel, message))
+        elif mine.after_reply is not None:      # else it was reset meanwhile
+            add_missed(change, entry.time_ns, channel, message, mine.after_reply)
             mine.catches_up = True      # others may have come before it
         return 0
 
@@ -499,6 +582,8 @@ cdef class Subscriptions:
             <size_t>GATHERED_SHARED_MIN if forms == self.gathered else SHARED_BYTES_MIN.value)
         cdef bint may_share = len(receivers) > 1 and (
             forms[0].used >= LAGGING_SHARED_MIN or at_least(forms[0].used, SHARED_BYTES_MIN))
+        cdef dict queued = self.subscribers.queued
+        cdef Change change
         cdef Shared *shared[2]
         cdef int i
         shared[0] = shared[1] = NULL
@@ -522,7 +607,14 @@ cdef class Subscriptions:
             if unlikely(session.after_barrier is not None):
                 session.after_barrier.append(PyBytes_FromStringAndSize(form.data, form.used))
                 continue
-            output = session.push_output(shard)
+            if likely(ring_is_empty(&session.ring)) or session not in queued:
+                output = session.push_output(shard)
+            elif must_hold(change := queued[session][0], self.time_ns):
+                change.held = change.held or []
+                change.held.append((self.time_ns, form.data[:form.used]))
+                continue
+            else:
+                output = output_before(change)
             if unlikely(may_share) and (output.first != NULL or form.used >= shared_min):
                 if shared[i] == NULL:
                     shared[i] = shared_new(form.data, form.used)

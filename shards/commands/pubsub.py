@@ -44,6 +44,12 @@ def spublish() -> None:
     """Send a message to a shard channel's subscribers. O(N) for N receivers."""
 
 
+@command("SHARDIS.SUBSCRIBE", arity=2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
+@native_only
+def subscribe_in_run() -> None:
+    """Apply a subscribe message (protocol/envelope) among its client's commands. O(names)"""
+
+
 @command("PUBSUB", arity=-2)
 def pubsub(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reject an unknown PUBSUB subcommand."""

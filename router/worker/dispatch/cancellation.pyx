@@ -47,7 +47,8 @@ cdef int resolve_unblocks(WorkerState worker, Session session, bint done) except
 cdef int cancel_runs(WorkerState worker, Session session) except -1:
     """Cancel the last runs of a disconnected client. O(runs in flight)
 
-    Those before its last change of shard still execute, as later ones may already have.
+    Those before its last change of shard still execute, as later ones may already have. So do those
+    up to its last change of subscriptions, whose acknowledgement is awaited.
     """
     cdef uint32_t sequence = session.ring.tail
     cdef const Pending *pending
@@ -64,6 +65,8 @@ cdef int cancel_runs(WorkerState worker, Session session) except -1:
             if pending.done or (shard != -1 and pending.shard != shard):
                 break
             shard = pending.shard
+        elif not pending.done:
+            break
         sequence -= 1
     if shard >= 0 and worker.shards[shard].up:
         worker.cancels.setdefault(shard, []).append((session.slot, CANCEL_GONE, sequence))

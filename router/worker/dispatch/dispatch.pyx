@@ -23,8 +23,8 @@ from actors.ipc.pressure_level cimport window_bytes
 from actors.ipc.rounds cimport Rounds
 from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
-    CANCEL_ENDED, MESSAGE_CANCEL, MESSAGE_TURN, RUN_LOCKS, RUN_WAIT, TURN_END, TURN_PAUSE,
-    CancelHeader, CommandHeader, TurnHeader,
+    CANCEL_ENDED, MESSAGE_CANCEL, MESSAGE_TURN, RUN_INTERNAL, RUN_LOCKS, RUN_REPLY_OFF, RUN_WAIT,
+    TURN_END, TURN_PAUSE, CancelHeader, CommandHeader, TurnHeader,
 )
 from protocol.backpressure cimport CANCEL_SUSPENSION
 from protocol.native cimport unlikely
@@ -42,7 +42,7 @@ from router.worker.dispatch.move_guard cimport (
     guard_command, guard_exec, guard_watch, link_command, move_targets, some_move_is_blocked,
     unlink_command,
 )
-from router.worker.dispatch.multi cimport queue_command, route_exec, route_watch
+from router.worker.dispatch.multi cimport queue_command, route_exec, route_unwatch, route_watch
 from router.worker.dispatch.receiving cimport receive_replies
 from router.worker.dispatch.rerouting cimport (
     may_follow_script, reroute, runs_in_worker, stops_pipeline,
@@ -53,7 +53,8 @@ from router.worker.dispatch.routing cimport (
 )
 from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, close_run, duplicate
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
-from sessions.buffers.ring cimport ring_is_empty
+from sessions.buffers.queue cimport add_command
+from sessions.buffers.ring cimport ring_is_empty, ring_last
 from sessions.core.session cimport ATTENTION_SCRIPT, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session
 from sessions.net.hangups cimport watch_session
 from sessions.push.subscriptions cimport Subscriptions
@@ -79,12 +80,18 @@ cdef inline bint is_paced(WorkerState worker, Session session) noexcept:
     return worker.pacer is not None and session.pinned < 0
 
 
+cdef inline bint is_window_full(WorkerState worker, Session session) noexcept:
+    """A client with nothing in flight begins a new window."""
+    if worker.run_shard >= 0 or not ring_is_empty(&session.ring):
+        return worker.pacer.is_full(session.slot)
+    worker.pacer.begin(
+        session.slot, session.id, worker.now_ms, worker.single, window_bytes(worker.level))
+    return False
+
+
 cdef inline bint awaits_window(WorkerState worker, Session session) except -1:
     """Stop a client whose window is full, until all its requests are answered."""
-    if worker.run_shard < 0 and ring_is_empty(&session.ring):
-        worker.pacer.begin(
-            session.slot, session.id, worker.now_ms, worker.single, window_bytes(worker.level))
-    elif unlikely(worker.pacer.is_full(session.slot)):
+    if unlikely(is_window_full(worker, session)):
         session.sent_bulk = True    # nothing follows the open run, so its shard may defer it
         worker.finish(session)
         await_replies(session)
@@ -117,7 +124,7 @@ cdef class WorkerDispatcher(WorkerState):
             F.WRITE not in command.flags or command.name in WRITES_THAT_READ
             for command in table.table.by_id])
         self.trackers = Trackers(self, shard_count)
-        self.subscriptions = Subscriptions(self)
+        self.subscriptions = Subscriptions(self, may_queue=True)
         (<Subscriptions>self.subscriptions).sorts = shard_count > 1
 
     def __init__(self, table, shard_count):
@@ -280,14 +287,14 @@ cdef class WorkerDispatcher(WorkerState):
 
     cdef int submit_watch(self, Session session, const CommandSpec *spec,
                           const char *raw) except -1:
+        if is_paced(self, session) and awaits_window(self, session):
+            return WAIT
         if unlikely(some_move_is_blocked(self)) and guard_watch(self, session, spec, raw):
             return WAIT
         return route_watch(self, session, spec, raw)
 
     cdef int unwatch(self, Session session) except -1:
-        for shard in set(session.watched.values()):
-            self.host.unwatch(session, shard)
-        return 0
+        return route_unwatch(self, session)
 
     cdef int end_blocking(self, Session session, uint8_t action) except -1:
         return cancel_blocked(self, session, action)
@@ -305,6 +312,7 @@ cdef class WorkerDispatcher(WorkerState):
             self.lingering.add(session)
             return 0
         session.unwatch()       # only now: a WATCH or an EXEC may have been in flight
+        self.last_watches.pop(session.slot, None)
         self.scripts.pop(session.slot, None)
         self.script_backoff.pop(session.slot, None)
         unlink_command(self, session)
@@ -363,6 +371,25 @@ cdef class WorkerDispatcher(WorkerState):
         """Send a shard this worker's subscriptions. It acknowledges them unless `number` is 0."""
         cdef bytes message = subscribe_message(self.shards[shard].epoch, number, entries, since_ns)
         send_control(self, shard, <const char *>message, len(message))
+
+    def may_queue_change(self, Session session not None):
+        """Whether a change of subscriptions may travel among the client's other commands.
+
+        Several shards would execute it at different times: see sessions/push/queued_changes.pxd.
+        """
+        return (self.single and self.shards[0].up and self.gate is None
+                and not (is_paced(self, session) and is_window_full(self, session)))
+
+    def queue_subscriptions(
+            self, Session session not None, uint32_t number, bytes entries not None,
+            int64_t since_ns):
+        """As `send_subscriptions`, but to the only shard, and in the client's order."""
+        message = subscribe_message(self.shards[0].epoch, number, entries, since_ns)
+        limit_round(self, session)
+        self._append_queue(
+            session, 0, add_command(None, self.table, [b"SHARDIS.SUBSCRIBE", message], 0),
+            RUN_INTERNAL | RUN_REPLY_OFF, 1)
+        ring_last(&session.ring).muted = True
 
     def send_turn(self, int32_t shard, uint64_t id, bint ends):
         """Pause or end a blocked command's reservation in a shard."""

@@ -9,3 +9,4 @@ cdef int queue_command(WorkerState worker, Session session, const CommandSpec *s
 cdef int route_exec(WorkerState worker, Session session, const char *raw) except -1
 cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spec,
                      const char *raw) except -1
+cdef int route_unwatch(WorkerState worker, Session session) except -1

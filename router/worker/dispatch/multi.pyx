@@ -31,7 +31,7 @@ from router.worker.dispatch.shard_set cimport ShardSet, shard_add, shard_after
 from router.worker.dispatch.short_ttls cimport needs_own_time
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, split_command
-from sessions.buffers.ring cimport ring_is_empty, ring_last
+from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_has, ring_is_empty, ring_last
 from sessions.core.session cimport (
     ATTENTION_ASKING, ATTENTION_CACHING, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session,
 )
@@ -39,6 +39,7 @@ from sessions.core.session cimport (
 cdef enum:
     WATCH_LOST = -3  # in place of a shard: a watched key has moved
     SCRATCH_KEEP_BYTES = 4096
+    RUNS_BEFORE_WATCH_MAX = 128     # each WATCH scans the runs in flight
 
 cdef enum:                      # among a queue's command flags: why it is `mixed`
     HAS_SPREAD = 1 << 29        # a command that the coordinator can spread over its shards
@@ -58,7 +59,7 @@ ALSO = -1
 LOST_WATCH = {(-2, b""): -1}
 """Among a session's watched keys: a shard has lost one of them, so EXEC must fail."""
 
-# Used only within one call of `route_watch`.
+# Used only while one internal command is built and sent.
 cdef Buffer scratch
 cdef CommandQueue command = CommandQueue()
 
@@ -105,6 +106,9 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
     cdef int32_t shard = queue.shard
     cdef int submitted
     cdef bint may_return = queue.flags & FLAG_SCRIPT and not worker.single
+    if unlikely(is_watch_in_flight(worker, session)):
+        await_replies(session)      # a shard locks the keys that it knows to be watched
+        return WAIT
     if unlikely(may_return) and not may_try_on_shard(worker, session, queue):
         queue.mixed = True
     if unlikely(queue.flags & FLAG_LINKED) and not worker.single and worker.gate is None:
@@ -261,9 +265,7 @@ cdef int32_t exec_shard(WorkerState worker, Session session) except? -3:
 
 cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spec,
                      const char *raw) except -1:
-    """Watch each key in its shard. The session stops until all shards have answered."""
-    if not ring_is_empty(&session.ring):
-        return HOLD
+    """Watch each key in its shard. The session stops for that unless `may_pipeline_watch`."""
     cdef const Span *spans = worker.scan.spans
     cdef uint32_t at, argc = worker.scan.argc
     cdef int32_t shard, last = -1
@@ -278,6 +280,11 @@ cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spe
         if unlikely(importer_of(worker, slots[at]) >= 0):
             shard_add(&shards, importer_of(worker, slots[at]))
     shard = shard_after(&shards, -1, worker.shard_count)
+    cdef bint stops = shard_after(&shards, shard, worker.shard_count) >= 0 or (
+        not may_pipeline_watch(worker, session, shard))
+    if stops and not ring_is_empty(&session.ring):
+        return HOLD
+    limit_round(worker, session)
     while shard >= 0:
         absence = worker.own_absence(shard)
         if unlikely(absence is not None):
@@ -298,8 +305,50 @@ cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spe
     if unlikely(scratch.size > SCRATCH_KEEP_BYTES):
         buffer_free(&scratch)
     session._count_here(spec.id, 0, split_command(raw) if worker.slow_us <= 0 else None)
-    await_replies(session)
+    worker.last_watches[session.slot] = <uint32_t>(session.ring.tail - 1)
+    if stops:
+        await_replies(session)
     return TAKEN
+
+
+cdef bint may_pipeline_watch(WorkerState worker, Session session, int32_t shard) noexcept:
+    """Whether a WATCH of one shard's keys may be sent like any other command. O(runs in flight)
+
+    It must not overtake a cross-shard request, which reaches the shard outside its client's order:
+    an earlier write would count as a change, and an earlier EXEC would end the new watch.
+    """
+    cdef const Pending *pending
+    cdef uint32_t i
+    if (ring_count(&session.ring) > RUNS_BEFORE_WATCH_MAX or worker.open_slots is not None
+            or some_are_busy(worker) or must_wait(worker, session, shard)):
+        return False
+    for i in range(ring_count(&session.ring)):
+        pending = ring_at(&session.ring, session.ring.head + i)
+        if pending.shard < -1 and not pending.done:
+            return False
+    return True
+
+
+cdef inline bint is_watch_in_flight(WorkerState worker, Session session) except -1:
+    if likely(not session.watched) or ring_is_empty(&session.ring):
+        return False
+    sequence = worker.last_watches.get(session.slot)
+    return sequence is not None and ring_has(&session.ring, sequence)
+
+
+cdef int route_unwatch(WorkerState worker, Session session) except -1:
+    """End a client's watches in their shards, but never ahead of its WATCH."""
+    cdef bint follows = is_watch_in_flight(worker, session)
+    cdef int32_t shard
+    if follows:
+        worker.finish(session)
+    for shard in set(session.watched.values()):
+        if not follows:
+            worker.host.unwatch(session, shard)
+        elif shard >= 0 and worker.shards[shard].up:
+            begin_command(worker, b"SHARDIS.UNWATCH", session.id, 0)
+            send_command(worker, session, shard, True)
+    return 0
 
 
 cdef inline int32_t importer_of(WorkerState worker, uint16_t slot) except -2:

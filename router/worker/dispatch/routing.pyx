@@ -310,7 +310,12 @@ cdef bint must_wait(WorkerState worker, Session session, int32_t shard) noexcept
         return False
     if likely(not (worker.strict_order or session.sent_bulk)):
         return False
-    cdef const Pending *last = ring_last(&session.ring)
-    if last.shard < 0 and last.done and ring_count(&session.ring) > 1:
-        last = ring_at(&session.ring, session.ring.tail - 2)    # before replies such as QUEUED
-    return last.shard != shard
+    cdef uint32_t sequence = session.ring.tail
+    cdef const Pending *last
+    while sequence != session.ring.head:
+        sequence -= 1
+        last = ring_at(&session.ring, sequence)
+        # Skip local replies, such as QUEUED or the confirmation of a subscription.
+        if last.shard >= 0 or (last.shard < -1 and not last.done):
+            return last.shard != shard
+    return False

@@ -30,6 +30,7 @@ cdef class WorkerState(Batches):
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
     # MULTI
     cdef readonly set unwatches         # (client id, shard) of each UNWATCH yet to be sent
+    cdef dict last_watches              # slot -> sequence of its client's last WATCH
     # rerouting
     cdef dict scripts                   # slot -> (command id, raw or queue) that may be returned
     cdef dict script_backoff            # slot -> how many more of its scripts are not pipelined

@@ -137,6 +137,7 @@ cdef class WorkerState(Batches):
         self.abandoned = {}
         self.lingering = set()
         self.unwatches = set()
+        self.last_watches = {}
         self.blocks = {}
         self.slow_commands = {}
         self.scripts = {}

@@ -19,9 +19,8 @@ from actors.ipc.rounds import port_receiver
 from persistence.commit.debts import WAITING
 
 cimport cython
-from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from actors.ipc.contention cimport Contention, contention_in
 from actors.ipc.mailbox cimport Link
@@ -31,11 +30,11 @@ from actors.ipc.unread cimport UnreadInput
 from protocol.bundles cimport is_bundle
 from protocol.envelope cimport (
     MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE,
-    RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TO_PATTERN, TRANSACTION_COUNTER_BITS,
-    TURN_END, CancelHeader, CommandHeader, ReadHeader, RequestHeader, RunHeader, SubscribeHeader,
-    SubscriptionEntry, TurnHeader, parts_left, run_size,
+    RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TRANSACTION_COUNTER_BITS, TURN_END,
+    CancelHeader, CommandHeader, ReadHeader, RequestHeader, RunHeader, TurnHeader, parts_left,
+    run_size,
 )
-from protocol.native cimport fatal, likely, prefetch, unlikely
+from protocol.native cimport likely, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.table cimport CommandSpec
 from shards.execution.batch.answers cimport Answers, Peer, is_suspended, peer_of
@@ -49,8 +48,8 @@ from shards.execution.batch.parked cimport (
 from shards.execution.call.delegates cimport Delegates, must_publish
 from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
+from shards.execution.state.subscribing cimport apply_subscriptions
 from shards.execution.state.waiting cimport Transaction, commands_of, headers_of, label_of
-from shards.lane.channels cimport Channels
 from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
@@ -599,29 +598,7 @@ cdef class Executor:
 
     cdef int _subscribe(self, uint32_t link, const char *data, size_t n) except -1:
         """A worker's clients want to hear more, or less."""
-        cdef SubscribeHeader header
-        cdef SubscriptionEntry entry
-        cdef Channels channels = self.answers.channels
-        cdef const char *end = data + n
-        cdef dict asked = {}        # what its client has asked for a moment ago
-        cdef bytes name
-        memcpy(&header, data, sizeof(SubscribeHeader))
-        data += sizeof(SubscribeHeader)
-        while data < end:
-            memcpy(&entry, data, sizeof(SubscriptionEntry))
-            data += sizeof(SubscriptionEntry)
-            if unlikely(entry.length > <size_t>(end - data) or entry.kind > TO_PATTERN):
-                # Never by a worker of ours: nothing in the envelope can be trusted.
-                fatal(b"truncated subscription entry in a worker's message")
-            name = PyBytes_FromStringAndSize(data, entry.length)
-            channels.change(link, entry.kind, name, entry.clients)
-            if header.since_ns and entry.clients > 0:
-                (<dict>asked.setdefault(entry.kind, {}))[name] = None
-            data += entry.length
-        if asked:
-            self.serving.withheld.catch_up(link, header.number, asked, header.since_ns)
-        if header.number:
-            channels.know(link, header.number)
+        apply_subscriptions(self.serving.withheld, link, data, n)
         if unlikely(len(self.awaited) > 0):
             self._heard_from(link)
         return 0

@@ -23,6 +23,7 @@ from protocol.probes import UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
 from shards.execution.scripts.calls import register as register_calls
 from shards.execution.speculation.lock_queries import LockQueries
+from shards.execution.state.subscribing import register as register_subscribing
 from shards.execution.state.watches import register as register_watches
 from shards.lane.context import NeedKeys
 
@@ -875,6 +876,7 @@ cdef int evaluate(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
 
 def register(NativeLane lane not None):
     register_calls(lane)
+    register_subscribing(lane)
     register_watches(lane)
     for name in HOW:
         add_with_context(lane, name, evaluate)
