@@ -3,6 +3,8 @@
 python -m bench.macro                        application workloads, memory, startup and scaling
 python -m bench.macro --publish              the same, and update bench/results and the docs
 python -m bench.macro --scenario busy-shards heavy commands on all cores, beside a Redis on each
+python -m bench.macro --scenario long-commands  the same with commands of a millisecond
+python -m bench.macro --scenario few-clients    1, 4 and 50 clients, and one shared connection
 python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeline depths
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      CPU time with more workers and shards
@@ -57,6 +59,7 @@ from typing import Any, TypeVar
 from bench.macro import (
     busy_saves,
     busy_shards,
+    few_clients,
     full_memory,
     large_sweep,
     machine,
@@ -100,7 +103,9 @@ from bench.macro.type_cases import BIG_ZSET, LOGGED, SCRIPTS, SEVERAL_KEYS, TYPE
 from bench.macro.workloads import MIXED, WORKLOADS, Workload
 from scripts import oracles
 
-Measured = TypeVar("Measured", Case, LargeCase, busy_shards.Request, transactions.Rate, Workload)
+Measured = TypeVar(
+    "Measured", Case, LargeCase, busy_shards.Request, few_clients.Load, transactions.Rate, Workload
+)
 CASES = {
     "types": TYPES,
     "commands": COMMANDS,
@@ -129,7 +134,8 @@ PLAIN = {
     "resident": full_memory.resident,
     "eviction": full_memory.eviction,
 }
-OWN_SERVERS = ("scaling", "mixed", "busy-saves", "busy-shards")  # these ignore --rows
+HEAVY = {"busy-shards": busy_shards.REQUESTS, "long-commands": busy_shards.LONG_REQUESTS}
+OWN_SERVERS = ("scaling", "mixed", "busy-saves", "few-clients", *HEAVY)  # these ignore --rows
 RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> default rounds, seconds per run and pipeline depths.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
@@ -138,6 +144,8 @@ SCENARIOS: dict[str, tuple[int, float, str]] = {
     "mixed": (3, 0.0, ""),
     "busy-saves": (3, 0.0, ""),
     "busy-shards": (9, 0.4, ""),
+    "long-commands": (9, 1.5, ""),
+    "few-clients": (9, 0.4, ""),
     "scaling": (3, 0.5, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
@@ -323,8 +331,11 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         return result | mixed.mixed(options, select_cases(chosen, MIXED))
     if chosen.scenario == "busy-saves":
         return result | busy_saves.busy_saves(options)
-    if chosen.scenario == "busy-shards":
-        return result | busy_shards.busy_shards(options, select_cases(chosen, busy_shards.REQUESTS))
+    if chosen.scenario in HEAVY:
+        part = busy_shards.busy_shards(options, select_cases(chosen, HEAVY[chosen.scenario]))
+        return result | {publish.PARTS[chosen.scenario]: part, "failed": {}}
+    if chosen.scenario == "few-clients":
+        return result | few_clients.few_clients(options, select_cases(chosen, few_clients.LOADS))
     if chosen.scenario == "large":
         return result | large_sweep.sweep(variants, options, select_cases(chosen, LARGE_CASES))
     if chosen.scenario == "stalls":

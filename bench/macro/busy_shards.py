@@ -46,21 +46,42 @@ CART: Final = (
     "cart[1].count = cart[1].count % 9 + 1 "
     "redis.call('SET', KEYS[1], cjson.encode(cart)) return total"
 )
-REQUESTS: Final = (
-    Request(
+
+
+def rankings(size: int) -> Request:
+    return Request(
         "rankings",
-        "`ZUNIONSTORE` of two sets of 300",
+        f"`ZUNIONSTORE` of two sets of {size:,}",
         "ZUNIONSTORE {g@a}:all 2 {g@a}:a {g@a}:b",
-        "for i = 1, 300 do redis.call('ZADD', '{g'..n..'}:a', i * 7 % 311, 'player'..i) "
-        "redis.call('ZADD', '{g'..n..'}:b', i * 5 % 307, 'player'..i + 100) end",
-    ),
-    Request(
+        f"local size = {size} for i = 1, size do "
+        "redis.call('ZADD', '{g'..n..'}:a', i * 7 % (size + 11), 'player'..i) "
+        "redis.call('ZADD', '{g'..n..'}:b', i * 5 % (size + 7), 'player'..i + size / 3) end",
+    )
+
+
+def common_friends(size: int) -> Request:
+    return Request(
         "common-friends",
-        "`SINTERCARD` of two sets of 2,000",
+        f"`SINTERCARD` of two sets of {size:,}",
         "SINTERCARD 2 {u@a}:a {u@a}:b",
-        "for i = 1, 2000 do redis.call('SADD', '{u'..n..'}:a', 'user'..i) "
+        f"for i = 1, {size} do "
+        "redis.call('SADD', '{u'..n..'}:a', 'user'..i) "
         "redis.call('SADD', '{u'..n..'}:b', 'user'..i * 2) end",
-    ),
+    )
+
+
+def sorted_page(size: int) -> Request:
+    return Request(
+        "sorted-page",
+        f"`SORT` for the highest 10 of {size:,}",
+        "SORT_RO ids:@a DESC LIMIT 0 10",
+        f"for i = 1, {size} do redis.call('RPUSH', 'ids:'..n, i * 7919 % 10007) end",
+    )
+
+
+REQUESTS: Final = (
+    rankings(300),
+    common_friends(2000),
     Request(
         "nearby",
         "`GEOSEARCH` for the nearest 5 of 1,000",
@@ -75,13 +96,10 @@ REQUESTS: Final = (
         "local cart = {} for i = 1, 50 do cart[i] = {sku = 'article-'..i, price = i * 3, "
         "count = 1} end redis.call('SET', 'cart:'..n, cjson.encode(cart))",
     ),
-    Request(
-        "sorted-page",
-        "`SORT` for the highest 10 of 1,000",
-        "SORT_RO ids:@a DESC LIMIT 0 10",
-        "for i = 1, 1000 do redis.call('RPUSH', 'ids:'..n, i * 7919 % 10007) end",
-    ),
+    sorted_page(1000),
 )
+LONG_REQUESTS: Final = rankings(3000), common_friends(15_000), sorted_page(10_000)
+"""These take about a millisecond, so a server with one shard leaves the other cores idle."""
 
 
 def busy_shards(options: Options, requests: Sequence[Request]) -> dict[str, Any]:
@@ -107,7 +125,7 @@ def busy_shards(options: Options, requests: Sequence[Request]) -> dict[str, Any]
                 for row in order.sample(list(rows), len(rows)):
                     sample = {"row": row, "workload": request.name}
                     part["samples"].append(sample | run(rows[row], request))
-    return {"busy_shards": part, "failed": {}}
+    return part
 
 
 def _starts(cpus: int) -> dict[str, list[Callable[[], Server]]]:
@@ -160,14 +178,20 @@ def _values(part: dict[str, Any], row: str, workload: str, field: str) -> list[A
     return overview.values(part["samples"], row, workload, field)
 
 
-def ratio(part: dict[str, Any], row: str, workload: str, field: str = "rate") -> float:
-    """Return the median of the rounds' ratios to one Redis."""
-    pairs = zip(*(_values(part, one, workload, field) for one in (row, REDIS)), strict=True)
-    return float(median(ours / theirs for ours, theirs in pairs))
+def ratio(
+    part: dict[str, Any], row: str, workload: str, field: str = "rate", baseline: str = REDIS
+) -> float:
+    return overview.median_ratio(part["samples"], row, baseline, workload, field)
 
 
-def mean_ratio(part: dict[str, Any], row: str, field: str = "rate") -> float:
-    return geometric_mean(ratio(part, row, name, field) for name in part["workloads"])
+def mean_ratio(part: dict[str, Any], row: str, field: str = "rate", baseline: str = REDIS) -> float:
+    return geometric_mean(ratio(part, row, name, field, baseline) for name in part["workloads"])
+
+
+def busy_cores(part: dict[str, Any], row: str) -> float:
+    """Return how many cores a server has kept busy."""
+    samples = (sample for sample in part["samples"] if sample["row"] == row)
+    return float(median(sample["rate"] * sample["cpu_us"] / 1e6 for sample in samples))
 
 
 def markdown(part: dict[str, Any]) -> str:
@@ -193,6 +217,7 @@ def markdown(part: dict[str, Any]) -> str:
         for name, about in names.items()
     ]
     means = (cell(mean_ratio(part, row), mean_ratio(part, row, "cpu_us")) for row in labels)
+    cores = (f"{busy_cores(part, row):.2f}" for row in (REDIS, *labels))
     return (
         f"**Measured** on {facts['cores_allowed']} cores, which the clients share. Cells show the "
         "throughput, and in parentheses the CPU time per request,\nas ratios to one Redis 8; "
@@ -200,15 +225,23 @@ def markdown(part: dict[str, Any]) -> str:
         f"{facts['commit']}.\n\n"
     ) + table(
         ["Workload", "One Redis, per second", *labels.values()],
-        [*body, ["**Geometric mean**", "", *means]],
+        [*body, ["**Geometric mean**", "", *means], ["Busy cores", *cores]],
     )
 
 
-def summary(part: dict[str, Any]) -> str:
-    """Return the README's sentence."""
+def summary(heavy: dict[str, Any], long: dict[str, Any] | None) -> str:
+    """Return the README's sentences."""
+    text = (
+        "On [heavy commands](docs/evaluate/benchmarks.md#busy-shards) of about 0.1 ms, the default "
+        f"reaches {mean_ratio(heavy, DEFAULT):.2f} times the throughput of Redis, but one shard "
+        f"already gives {mean_ratio(heavy, ONE):.2f}."
+    )
+    if long is None:
+        return text
+    cores = long["machine"]["cores_allowed"]
     return (
-        "[Heavy commands](docs/evaluate/benchmarks.md#busy-shards) keep the clients idle, so they "
-        f"show real scaling. The default reaches {mean_ratio(part, DEFAULT):.2f} times the "
-        f"throughput of Redis,\nwhere {part['machine']['cores_allowed']} independent Redis "
-        f"servers reach {mean_ratio(part, SEVERAL):.2f} together."
+        f"{text}\n[Commands of a millisecond](docs/evaluate/benchmarks.md#long-commands) show "
+        f"scaling: {cores} shards give {mean_ratio(long, FIXED, baseline=ONE):.2f} times one shard "
+        f"and {mean_ratio(long, FIXED):.2f} times Redis, where {cores} Redis servers give "
+        f"{mean_ratio(long, SEVERAL):.2f} times one."
     )

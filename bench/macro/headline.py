@@ -7,7 +7,9 @@ from html import escape
 from statistics import geometric_mean, median
 from typing import Any, Final, NamedTuple
 
-from bench.macro import busy_shards, overview, report_cache, snapshots
+from bench.macro import busy_shards, few_clients, overview, report_cache, snapshots
+from bench.macro.load import CLIENTS
+from bench.macro.report_overview import Overview
 from bench.macro.servers import DEFAULT, NEWEST
 
 WIDTH: Final = 760
@@ -21,10 +23,9 @@ STYLE: Final = (
     "@media(prefers-color-scheme:dark){.page{fill:#0d1117}text{fill:#e6edf3}"
     ".redis{fill:#6e7681}.ours{fill:#56b4e9}}</style>"
 )
-WORKLOADS: Final = {
-    "x-mset10-p16": "MSET of 10 keys, in pipelines of 16",
-    "cache-p16": "SET and GET, in pipelines of 16",
-    "cache": "SET and GET, without pipelines",
+HEAVY: Final = {
+    "busy_shards": "Sorting, searching and scripts, 0.1 ms each",
+    "long_commands": "Sorting and combining large sets, 1 ms each",
 }
 
 
@@ -36,26 +37,32 @@ class Row(NamedTuple):
 
 
 def throughputs(result: dict[str, Any]) -> Iterator[Row]:
-    if part := result.get("busy_shards"):
-        rates = (
-            median(overview.values(part["samples"], busy_shards.REDIS, name, "rate"))
-            for name in part["workloads"]
-        )
-        redis, label = geometric_mean(rates), "Heavy commands, such as ZUNIONSTORE"
-        ours = redis * busy_shards.mean_ratio(part, busy_shards.DEFAULT)
-        yield Row(label, redis / 1e3, ours / 1e3, "{:.1f}k/s")
-    for name, label in WORKLOADS.items():
-        if name in result["workloads"]:
-            redis, ours = (
-                geometric_mean(overview.values(result["samples"], row, name, "rate")) / 1e3
-                for row in (NEWEST, DEFAULT)
+    if part := result.get("few_clients"):
+        redis = few_clients.value(part, few_clients.REDIS, few_clients.ONE_CLIENT, "rate")
+        ratio = few_clients.ratio(part, few_clients.DEFAULT, few_clients.ONE_CLIENT)
+        yield _rates("1 client, one GET at a time", redis, ratio)
+    names = result["workloads"]
+    redis = geometric_mean(
+        geometric_mean(overview.values(result["samples"], NEWEST, name, "rate")) for name in names
+    )
+    label = f"{CLIENTS} clients, mean of {len(names)} everyday workloads"
+    yield _rates(label, redis, Overview(result).mean_ratio())
+    for key, label in HEAVY.items():
+        if part := result.get(key):
+            redis = geometric_mean(
+                median(overview.values(part["samples"], busy_shards.REDIS, name, "rate"))
+                for name in part["workloads"]
             )
-            yield Row(label, redis, ours, "{:.1f}k/s")
+            yield _rates(label, redis, busy_shards.mean_ratio(part, busy_shards.DEFAULT))
+
+
+def _rates(label: str, redis: float, ratio: float) -> Row:
+    return Row(label, redis / 1e3, redis * ratio / 1e3, "{:.1f}k/s")
 
 
 def costs(result: dict[str, Any]) -> Iterator[Row]:
     if part := result.get("snapshots"):
-        for field, label in ("save", "SAVE of"), ("restart", "Restart with"):
+        for field, label in ("save", "Time to save"), ("restart", "Time to restart with"):
             redis, ours = (snapshots.mean(part, row, field) for row in (NEWEST, DEFAULT))
             yield Row(f"{label} {part['keys']:,} keys", redis, ours, "{:.1f} s")
     if part := result.get("stalls"):
@@ -65,12 +72,12 @@ def costs(result: dict[str, Any]) -> Iterator[Row]:
         ]
         if common := waits[0].keys() & waits[1].keys():
             redis, ours = (max(row[event] for event in common) for row in waits)
-            yield Row(f"Longest stall in {len(common)} slow operations", redis, ours, "{:,.0f} ms")
+            yield Row("Longest wait behind a slow command like KEYS", redis, ours, "{:,.0f} ms")
     redis, ours = (result["memory"][row]["rss_per_key"] for row in (NEWEST, DEFAULT))
     yield Row("Memory per small key", redis, ours, "{:.0f} bytes")
     if part := result.get("cache"):
         redis, ours = (report_cache.mean_misses(part, at) for at in report_cache.HEADLINE)
-        yield Row("Cache misses: LRU, and allkeys-density", redis, ours, "{:.1%}")
+        yield Row("Cache misses, with our opt-in eviction policy", redis, ours, "{:.1%}")
 
 
 def svg(result: dict[str, Any]) -> str:
@@ -81,7 +88,7 @@ def svg(result: dict[str, Any]) -> str:
         _bar("redis", BARS_LEFT, 14, 24),
         _text(BARS_LEFT + 30, 24, result["labels"][NEWEST]),
         _bar("ours", BARS_LEFT + 130, 14, 24),
-        _text(BARS_LEFT + 160, 24, "shardis, with its default shape"),
+        _text(BARS_LEFT + 160, 24, "shardis"),
     ]
     y = 36
     for heading, rows in ("Higher is better", throughputs), ("Lower is better", costs):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from bench.macro import load, precision, process, scenarios
@@ -78,6 +79,14 @@ def values(samples: Sequence[dict[str, Any]], row: str, workload: str, field: st
         for sample in samples
         if (sample["row"], sample["workload"]) == (row, workload) and field in sample
     ]
+
+
+def median_ratio(
+    samples: Sequence[dict[str, Any]], row: str, baseline: str, workload: str, field: str
+) -> float:
+    """Return the median of the rounds' ratios between two servers."""
+    pairs = zip(*(values(samples, one, workload, field) for one in (row, baseline)), strict=True)
+    return median(ours / theirs for ours, theirs in pairs)
 
 
 def margin(samples: Sequence[dict[str, Any]], workload: str) -> float:

@@ -9,6 +9,7 @@ from typing import Any
 from bench.macro import (
     busy_saves,
     busy_shards,
+    few_clients,
     headline,
     large_sweep,
     overview,
@@ -45,12 +46,19 @@ PARTS = {
     "mixed": "mixed",
     "busy-saves": "busy_saves",
     "busy-shards": "busy_shards",
+    "long-commands": "long_commands",
+    "few-clients": "few_clients",
     "cache": "cache",
     "commands": "sweep",
     "large": "large",
     "snapshots": "snapshots",
     "stalls": "stalls",
 }
+LEADING = (  # the page's first sections
+    ("few_clients", "Few clients", few_clients.markdown),
+    ("busy_shards", "Busy shards", busy_shards.markdown),
+    ("long_commands", "Long commands", busy_shards.markdown),
+)
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
 
 
@@ -66,9 +74,13 @@ def pages(root: Path) -> dict[Path, str]:
         summary, details = _summary(result), report.overview(result)
         texts[root / ABSOLUTE] = f"{ABSOLUTE_HEAD}\n{Overview(result).absolute()}\n"
         texts[root / HEADLINE] = headline.svg(result)
-        if "busy_shards" in result:
-            table = busy_shards.markdown(result["busy_shards"])
-            details = f"### Busy shards\n\n{table}\n\n### Application workloads\n\n{details}"
+        leading = [
+            f"### {heading}\n\n{markdown(result[key])}\n\n"
+            for key, heading, markdown in LEADING
+            if key in result
+        ]
+        if leading:
+            details = f"{''.join(leading)}### Application workloads\n\n{details}"
         if "scaling" in result and (plot := report_scaling.Report(result["scaling"]).svg()):
             texts[root / PLOT] = plot
             details += f"\n\n![Throughput by CPU count]({PLOT.name})"
@@ -98,12 +110,15 @@ def pages(root: Path) -> dict[Path, str]:
 def _summary(result: dict[str, Any]) -> str:
     """Return the README's chart, and its sentences on the results."""
     parts = [f"![Throughput, pauses, memory and cache misses, beside Redis]({HEADLINE})"]
-    if "busy_shards" in result:
-        parts.append(busy_shards.summary(result["busy_shards"]))
+    if "few_clients" in result:
+        parts.append(few_clients.summary(result["few_clients"]))
     parts.append(Overview(result).summary())
+    if "busy_shards" in result:
+        parts.append(busy_shards.summary(result["busy_shards"], result.get("long_commands")))
     if "cache" in result:
         parts.append(report_cache.summary(result["cache"]))
-    return "\n\n".join(parts)
+    chart, *items = parts
+    return "\n".join([chart, "", *("- " + item.replace("\n", "\n  ") for item in items)])
 
 
 def _imprecise(result: dict[str, Any]) -> list[str]:
@@ -128,7 +143,8 @@ def publish(result: dict[str, Any], root: Path) -> None:
         raise SystemExit(f"Not published: {', '.join(result['failed'])} failed.")
     if result["machine"]["dirty"]:
         raise SystemExit("Not published: the tree had uncommitted changes.")
-    if part in ("mixed", "busy_saves", "busy_shards") and result[part]["rounds"] < ROUNDS_MIN:
+    has_rounds = part in ("mixed", "busy_saves", *(key for key, _, _ in LEADING))
+    if part and has_rounds and result[part]["rounds"] < ROUNDS_MIN:
         raise SystemExit(f"Not published: this scenario needs {ROUNDS_MIN} rounds.")
     if noisy := _imprecise(result):
         raise SystemExit(

@@ -8,6 +8,7 @@ from typing import Any
 from bench.macro import (
     busy_saves,
     busy_shards,
+    few_clients,
     full_memory,
     large_sweep,
     persistence,
@@ -26,9 +27,11 @@ from bench.macro.report_overview import Overview
 from bench.macro.targets import BASELINE
 from bench.macro.throughput import TESTS, Throughput, table
 
+SELF_DESCRIBING = "busy-shards", "long-commands", "few-clients", "commands", "large", "snapshots"
+
 
 def _head(result: dict[str, Any]) -> str:
-    if result["scenario"] in ("busy-shards", "commands", "large", "snapshots"):
+    if result["scenario"] in SELF_DESCRIBING:
         return ""
     machine = result["machine"]
     options = result["options"]
@@ -119,6 +122,8 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "mixed": lambda result: report_mixed.Report(result["mixed"]).markdown(),
     "busy-saves": lambda result: busy_saves.markdown(result["busy_saves"]),
     "busy-shards": lambda result: busy_shards.markdown(result["busy_shards"]),
+    "long-commands": lambda result: busy_shards.markdown(result["long_commands"]),
+    "few-clients": lambda result: few_clients.markdown(result["few_clients"]),
     "bigzset": report_types.big_zset,
     "several": report_types.several_keys,
     "scripts": report_types.scripts,

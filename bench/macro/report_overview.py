@@ -82,13 +82,16 @@ class Overview:
         bounds = {name: 1 + overview.margin(samples, name) for name in names}
         faster = sum(ratios[name] > bounds[name] for name in names)
         slower = sum(ratios[name] < 1 / bounds[name] for name in names)
-        cores = self.result["machine"]["cores_allowed"]
         return (
-            f"With light commands, whose clients share the {cores} cores, "
-            f"the default reaches {geometric_mean(ratios.values()):.2f} times the throughput of "
-            f"{self.labels[NEWEST]} (worst {min(ratios.values()):.2f}).\nThere it is faster in "
-            f"{faster} of {len(names)} workloads and slower in {slower}."
+            f"With {CLIENTS} clients and [light commands](docs/evaluate/benchmarks.md"
+            f"#ratios-to-redis-8), the default reaches {self.mean_ratio():.2f} times the "
+            f"throughput of {self.labels[NEWEST]} (worst {min(ratios.values()):.2f}).\n"
+            f"It is faster in {faster} of {len(names)} workloads and slower in {slower}."
         )
+
+    def mean_ratio(self) -> float:
+        """Return the default's throughput as a ratio to Redis, over all workloads."""
+        return geometric_mean(self._ratio(name, "rate") for name in self.result["workloads"])
 
     def _all_ratios(self) -> str:
         names, samples = list(self.result["workloads"]), self.result["samples"]

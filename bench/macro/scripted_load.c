@@ -1,11 +1,12 @@
-/* Closed-loop RESP2 load generator for operations that take several round trips.
+/* Closed-loop load generator for operations that take several round trips.
  *
  *     scripted_load PORT CLIENTS DEPTH SECONDS KEYS [PIPELINES] < script
  *
  * The script describes one operation: one command per line, with tab-separated arguments. An empty
  * line ends a round trip. @a to @z become six-digit random numbers below KEYS, fixed for the length
  * of an operation. Each client pipelines DEPTH operations. A command after the word ! is sent once,
- * as the clock starts, on its own connection. The line "& N" begins a script for N more clients.
+ * as the clock starts, on its own connection. One after the word ^ is sent on each connection
+ * before that. The line "& N" begins a script for N more clients.
  *
  * Prints the operation count, elapsed seconds, and p50 and p99 latency in ms for each script. Any
  * error reply is fatal, so that a server cannot look fast by rejecting commands.
@@ -67,7 +68,7 @@ typedef struct {
 } Client;
 
 static Script scripts[SCRIPTS_MAX];
-static Trip setup;
+static Trip setup, greeting;
 static int script_count = 1, keys;
 
 /* The part of the run that is measured. */
@@ -146,8 +147,10 @@ static void read_script(void) {
             if ((script->clients = atoi(arguments[1])) < 1) fail("& needs a number of clients");
             continue;
         }
-        int first = strcmp(arguments[0], "!") == 0;
-        Trip *trip = first ? &setup : &script->trips[script->trip_count - 1];
+        Trip *trip = strcmp(arguments[0], "!") == 0   ? &setup
+                     : strcmp(arguments[0], "^") == 0 ? &greeting
+                                                      : &script->trips[script->trip_count - 1];
+        int first = trip == &setup || trip == &greeting;
         trip->length += sprintf(trip->text + trip->length, "*%d\r\n", count - first);
         trip->replies++;
         for (int i = first; i < count; i++) append_argument(script, trip, arguments[i]);
@@ -186,12 +189,13 @@ static void receive(Client *client) {
     if (got <= 0) fail("connection closed, or reply too large");
     char *p = client->input, *end = p + client->filled + got, *eol;
     while ((eol = memchr(p, '\n', end - p))) {
-        long size = *p == '$' || *p == '*' ? atol(p + 1) : -1;
+        bool is_aggregate = *p == '*' || *p == '>' || *p == '%';
+        long size = *p == '$' || is_aggregate ? atol(p + 1) : -1;
         if (*p == '$' && size >= 0) {
             if (size + 2 >= end - eol) break;
             eol += size + 2;
-        } else if (*p == '*' && size > 0) {
-            client->pending += size;
+        } else if (is_aggregate && size > 0) {
+            client->pending += *p == '%' ? 2 * size : size;
         } else if (*p == '-') {
             *eol = '\0';
             fail(p);
@@ -325,6 +329,10 @@ int main(int argc, char **argv) {
 
     int count = scripts[0].clients + scripts[1].clients, poll = epoll_create1(0);
     Client *clients = connect_clients(atoi(argv[1]), count, poll);
+    for (int i = 0; i < count && greeting.replies; i++) {
+        send_text(clients + i, greeting.text, greeting.length, greeting.replies);
+        await_replies(clients + i);
+    }
     static Client operator;
     if (setup.replies) {
         connect_client(&operator, atoi(argv[1]));
