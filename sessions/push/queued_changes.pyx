@@ -56,4 +56,13 @@ cdef int confirm_queued(Change change, list pushes) except -1:
             pushes.sort(key=itemgetter(0))
             for _, push in pushes:
                 output_append(output, <const char *>push, len(push))
+    if session.waits_for_barrier and session.ring.head == change.sequence:
+        # Its next command may be RESET, and messages for it may follow the acknowledgement.
+        session.dispatcher.host.loop.call_soon(_complete, change)
+        return 0
     return session.complete_pending(change.sequence)
+
+
+def _complete(Change change):
+    change.session.complete_pending(change.sequence)
+    change.session.dispatcher.host.schedule_flush()

@@ -17,9 +17,9 @@ ROUNDS = 8
 A, B, C = (key_on(shard, 3).encode() for shard in range(3))
 
 
-@pytest.fixture
-def shardis(server_pool):
-    return server_pool.get(Configuration(shards=3, workers=3, transport="tls"))
+@pytest.fixture(params=[1, 3], ids=["1-shard", "3-shards"])
+def shardis(request, server_pool):
+    return server_pool.get(Configuration(shards=request.param, workers=3, transport="tls"))
 
 
 def messages(subscriber, publisher, channel):
@@ -150,6 +150,21 @@ def test_a_subscription_behind_a_slow_read_gets_what_it_missed(server_pool, tran
             publisher.call("CONFIG", "SET", "notify-keyspace-events", "")
 
 
+@pytest.mark.parametrize("is_tls", [False, True], ids=["tcp", "tls"])
+def test_a_former_subscriber_gets_nothing_from_before_its_next_subscription(shardis, is_tls):
+    """Its SUBSCRIBE waited in the input, and took the time of a read from its earlier life."""
+    with (
+        RespClient(shardis.port) as publisher,
+        shardis.client() if is_tls else RespClient(shardis.port) as subscriber,
+    ):
+        subscriber.call("SUBSCRIBE", "a")
+        subscriber.call("UNSUBSCRIBE", "a")
+        publisher.call("PUBLISH", "b", "before")
+        subscriber.send(encode("CLIENT", "UNBLOCK", 0) + encode("SUBSCRIBE", "b"))
+        assert messages(subscriber, publisher, "b") == []
+
+
+@pytest.mark.parametrize("shardis", [3], indirect=True)
 @pytest.mark.parametrize("is_tls", [False, True], ids=["tcp", "tls"])
 def test_a_message_from_before_a_reset_is_not_delivered_again(shardis, is_tls):
     with (

@@ -24,6 +24,7 @@ from tests.sim.sharers import (
 )
 from tests.sim.world import Options, SimWorker, World
 from tests.support.resp_client import parse
+from tests.support.slots import SLOTS
 
 CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=60_000)
 ALONE = replace(CALM, workers=1)
@@ -164,3 +165,11 @@ def world_of(seed: int, options: Options) -> None:
 )
 def test_a_message_is_heard_as_often_as_it_is_counted(options: Options, count: int) -> None:
     each_seed(count, lambda seed: world_of(seed, options))
+
+
+@pytest.mark.parametrize("options", [CALM, NARROW, DEADLY], ids=["calm", "narrow", "deadly"])
+def test_the_same_holds_for_one_shard_whose_changes_are_pipelined(options, monkeypatch):
+    monkeypatch.setattr("tests.sim.world.SHARDS", 1)
+    monkeypatch.setattr("tests.sim.world.FIRST_OWNERS", [0] * SLOTS)
+    monkeypatch.setattr("tests.sim.world.FIRST_RANGES", [(0, SLOTS - 1, 0)])
+    each_seed(30, lambda seed: world_of(seed, options))
