@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bench.macro import busy_shards, machine, overview, publish, scaling, snapshots
+from bench.macro import busy_shards, few_clients, machine, overview, publish, scaling, snapshots
 from bench.macro.report_overview import Overview
 from bench.macro.scenarios import Options
 from bench.macro.servers import (
@@ -233,6 +233,43 @@ def test_snapshots_are_timed_on_both_servers():
         assert min(sample[field] for field in snapshots.FIELDS) > 0
     assert snapshots.imprecise(measured["snapshots"]) == ["save", "restart"]
     assert "| Restart, s |" in snapshots.markdown(measured["snapshots"])
+
+
+@pytest.mark.parametrize("load", few_clients.LOADS, ids=lambda load: load.name)
+def test_a_load_of_few_clients_runs_without_errors(generator, target, load):
+    assert min(few_clients.run_once(generator, target, load, OPTIONS).values()) > 0
+
+
+def test_the_readme_says_what_one_client_and_a_second_shard_get(result, tmp_path):
+    readme, page = tmp_path / "README.md", tmp_path / publish.PAGE
+    page.parent.mkdir(parents=True)
+    for path in (readme, page):
+        path.write_text(publish.BEGIN + publish.END)
+    publish.publish(result, tmp_path)
+    part = {"machine": result["machine"] | {"cores_allowed": 2}, "rounds": 3}
+    samples = [
+        {"row": row, "workload": load.name, "rate": 1e6 / us, "cpu_us": us}
+        | {"p50_us": us, "p99_us": 2 * us}
+        for row, us in {"redis": 20, "default": 40, "four": 80}.items()
+        for load in few_clients.LOADS
+    ]
+    few = part | {"samples": samples}
+    publish.publish(result | {"scenario": "few-clients", "few_clients": few}, tmp_path)
+    rates = {"redis": 1000, "several": 1800, "one": 1500, "default": 2400, "fixed": 2400}
+    samples = [
+        {"row": row, "workload": "a", "shape": "1+2", "rate": rate, "cpu_us": 500}
+        for row, rate in rates.items()
+    ]
+    for scenario in "busy-shards", "long-commands":
+        heavy = {publish.PARTS[scenario]: part | {"workloads": {"a": "`A`"}, "samples": samples}}
+        publish.publish(result | {"scenario": scenario} | heavy, tmp_path)
+    assert "| 1 client | 50,000 | 0.50 | 0.25 | 20 / 40 | 40 / 80 |" in page.read_text()
+    assert "a channel for each visitor | 20 | 2.0 | 4.0 |" in page.read_text()
+    assert "| Busy cores | 0.50 | 0.90 | 0.75 | 1.20 | 1.20 |" in page.read_text()
+    assert "One gets 0.50 of its throughput" in readme.read_text()
+    assert "2 shards give 1.60 times one shard and 2.40 times Redis" in readme.read_text()
+    shown = set(ElementTree.parse(tmp_path / publish.HEADLINE).getroot().itertext())
+    assert {"50.0k/s", "25.0k/s", "4.0k/s", "2.0k/s"} <= shown
 
 
 @pytest.mark.parametrize("request_", busy_shards.REQUESTS, ids=lambda request: request.name)

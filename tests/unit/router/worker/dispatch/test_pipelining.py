@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.rig import Rig, reply_to
+from tests.support.rig import Rig, Shard, reply_to
 
 
 def names(runs):
@@ -49,3 +49,25 @@ def test_only_a_single_shard_gets_subscriptions_among_other_commands(shards, sen
     changes = ("SUBSCRIBE", "a"), ("PSUBSCRIBE", "b"), get, ("UNSUBSCRIBE",)
     rig.send(rig.client(), ("HELLO", 3), get, *changes, get)
     assert names(rig.shards[0].runs()) == sent
+
+
+def test_a_new_shard_is_told_of_a_change_in_flight():
+    rig = Rig(1)
+    rig.send(rig.client(), ("SUBSCRIBE", "news"))
+    rig.dispatcher.set_shard_count(2)
+    rig.shards.append(added := Shard(1))
+    rig.up(1, added)
+    assert added.link.fetch().endswith(b"news")
+    rig.dispatcher.subscriptions.check()
+
+
+def test_a_change_outlives_its_shard():
+    rig = Rig(1)
+    rig.send(client := rig.client(), ("SUBSCRIBE", "news"), ("PING",))
+    assert client.take() == b""
+    rig.dispatcher.shard_down(0)
+    rig.tick()
+    assert client.take().split()[2::2] == [b"subscribe", b"news", b"*2", b"pong"]
+    rig.up(0, restarted := Shard(2))
+    assert restarted.link.fetch().endswith(b"news")
+    rig.dispatcher.subscriptions.check()
