@@ -86,7 +86,7 @@ def median_ratio(
 ) -> float:
     """Return the median of the rounds' ratios between two servers."""
     pairs = zip(*(values(samples, one, workload, field) for one in (row, baseline)), strict=True)
-    return median(ours / theirs for ours, theirs in pairs)
+    return float(median(ours / theirs for ours, theirs in pairs))
 
 
 def margin(samples: Sequence[dict[str, Any]], workload: str) -> float:

@@ -8,6 +8,7 @@ from protocol.table import NativeTable
 from router.worker.dispatch.coordinator import Coordinator
 from router.worker.dispatch.pacing import Pacer
 from sessions.core.dispatcher import Dispatcher
+from sessions.core.session import Session
 
 class WorkerDispatcher(Dispatcher):
     """The Dispatcher of an I/O worker."""

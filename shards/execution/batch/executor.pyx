@@ -45,10 +45,10 @@ from shards.execution.state.locks cimport (
 from shards.execution.batch.parked cimport (
     ParkedRuns, has_parked, is_pinned, is_untouched, should_defer,
 )
+from shards.execution.batch.subscribing cimport apply_subscriptions
 from shards.execution.call.delegates cimport Delegates, must_publish
 from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
-from shards.execution.state.subscribing cimport apply_subscriptions
 from shards.execution.state.waiting cimport Transaction, commands_of, headers_of, label_of
 from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,

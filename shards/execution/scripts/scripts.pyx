@@ -21,9 +21,9 @@ from protocol.commands import F, Place, allows_rollback
 from protocol.errors import CROSS_SLOT, INTERNAL_ERROR, CommandError
 from protocol.probes import UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
+from shards.execution.batch.subscribing import register as register_subscribing
 from shards.execution.scripts.calls import register as register_calls
 from shards.execution.speculation.lock_queries import LockQueries
-from shards.execution.state.subscribing import register as register_subscribing
 from shards.execution.state.watches import register as register_watches
 from shards.lane.context import NeedKeys
 
