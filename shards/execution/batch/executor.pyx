@@ -59,6 +59,7 @@ from shards.lane.wall_clock cimport wall_ms
 cdef enum:
     WINDOW = 16
     MESSAGES_MAX = 64                   # answered by one reply
+    SHARED_REPLY_RUNS = 4               # see `is_reply_due`
     SERVICE_MESSAGES_MAX = 256          # taken in one go: then control messages and the cron have theirs
     SERVICE_MS_MAX = 20                 # the same limit in time, for slow commands
     CONTINUED_BYTES_MIN = 16 << 10      # such a message may be one of many from a long pipeline
@@ -124,9 +125,13 @@ cdef int discard_function_runs(functions) except -1:
     return 0
 
 
-cdef inline bint is_reply_due(Runner runner, uint64_t since) noexcept:
-    return runner.clock is None and exceeds(
-        <size_t>((runner.begun - since) * runner.ns_per_tick * 0.001), EARLY_REPLY_US)
+cdef inline bint is_reply_due(Answers answers, uint64_t since, bint has_backlog) noexcept:
+    """Each reply wakes the worker, so a backlog of slow commands is answered a few at a time."""
+    cdef Runner runner = answers.runner
+    cdef size_t elapsed_us = <size_t>((runner.begun - since) * runner.ns_per_tick * 0.001)
+    if has_backlog and answers.parts < SHARED_REPLY_RUNS:
+        elapsed_us //= <size_t>SHARED_REPLY_RUNS
+    return runner.clock is None and exceeds(elapsed_us, EARLY_REPLY_US)
 
 
 cdef int reply_early(Answers answers, Peer peer) except -1:
@@ -693,8 +698,8 @@ cdef class Executor:
                 answers.execute(step.header, &step.key, step.raw)
                 if step.left == 0:
                     answers.close_part(PART_DONE, 0)
-                    if unlikely(is_reply_due(self.runner, replied)) and (
-                            i + 1 < count or left or cursor < end):
+                    if (i + 1 < count or left or cursor < end) and unlikely(is_reply_due(
+                            answers, replied, i + SHARED_REPLY_RUNS < count or cursor < end)):
                         reply_early(answers, peer)
                         replied = self.runner.begun
                     stalled = peer.stalled or is_suspended(peer, step.run)
