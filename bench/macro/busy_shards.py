@@ -232,16 +232,17 @@ def markdown(part: dict[str, Any]) -> str:
 def summary(heavy: dict[str, Any], long: dict[str, Any] | None) -> str:
     """Return the README's sentences."""
     text = (
-        "On [heavy commands](docs/evaluate/benchmarks.md#busy-shards) of about 0.1 ms, the default "
-        f"reaches {mean_ratio(heavy, DEFAULT):.2f} times the throughput of Redis, but one shard "
-        f"already gives {mean_ratio(heavy, ONE):.2f}."
+        "On [heavy commands](docs/evaluate/benchmarks.md#busy-shards) of about 0.1 ms, it reaches "
+        f"{mean_ratio(heavy, DEFAULT):.2f} times. One shard already gives "
+        f"{mean_ratio(heavy, ONE):.2f}, so splitting adds only "
+        f"{mean_ratio(heavy, DEFAULT) / mean_ratio(heavy, ONE) - 1:.0%}."
     )
     if long is None:
         return text
-    cores = long["machine"]["cores_allowed"]
     return (
         f"{text}\n[Commands of a millisecond](docs/evaluate/benchmarks.md#long-commands) show "
-        f"scaling: {cores} shards give {mean_ratio(long, FIXED, baseline=ONE):.2f} times one shard "
-        f"and {mean_ratio(long, FIXED):.2f} times Redis, where {cores} Redis servers give "
-        f"{mean_ratio(long, SEVERAL):.2f} times one."
+        f"scaling: the default gives {mean_ratio(long, DEFAULT, baseline=ONE):.2f} times one shard "
+        f"and {mean_ratio(long, DEFAULT):.2f} times Redis, where "
+        f"{long['machine']['cores_allowed']} Redis servers give {mean_ratio(long, SEVERAL):.2f} "
+        "times one."
     )

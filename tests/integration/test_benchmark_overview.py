@@ -267,7 +267,7 @@ def test_the_readme_says_what_one_client_and_a_second_shard_get(result, tmp_path
     assert "a channel for each visitor | 20 | 2.0 | 4.0 |" in page.read_text()
     assert "| Busy cores | 0.50 | 0.90 | 0.75 | 1.20 | 1.20 |" in page.read_text()
     assert "One gets 0.50 of its throughput" in readme.read_text()
-    assert "2 shards give 1.60 times one shard and 2.40 times Redis" in readme.read_text()
+    assert "gives 1.60 times one shard and 2.40 times Redis" in readme.read_text()
     shown = set(ElementTree.parse(tmp_path / publish.HEADLINE).getroot().itertext())
     assert {"50.0k/s", "25.0k/s", "4.0k/s", "2.0k/s"} <= shown
 
