@@ -8,6 +8,7 @@ from protocol.table import NativeTable
 from router.worker.dispatch.coordinator import Coordinator
 from router.worker.dispatch.pacing import Pacer
 from sessions.core.dispatcher import Dispatcher
+from sessions.core.session import Session
 
 class WorkerDispatcher(Dispatcher):
     """The Dispatcher of an I/O worker."""
@@ -54,6 +55,10 @@ class WorkerDispatcher(Dispatcher):
     def hearing_shards(self) -> list[int]: ...  # shards that have our subscriptions
     def send_subscriptions(
         self, shard: int, number: int, entries: bytes, since_ns: int = 0
+    ) -> None: ...
+    def may_queue_change(self, session: Session) -> bool: ...
+    def queue_subscriptions(
+        self, session: Session, number: int, entries: bytes, since_ns: int
     ) -> None: ...
     def send_turn(self, shard: int, id: int, ends: bool) -> None: ...
     # For Python code that drives the dispatcher
