@@ -24,7 +24,7 @@ from typing import Any, Final
 from bench import capacity_report
 from bench.capacity_report import OFF, ON, REDIS
 from bench.capacity_values import corpora
-from bench.macro import machine, process
+from bench.macro import machine, process, publish
 from bench.macro.servers import NEWEST, ROOT, Server, start_redis, start_shardis
 from protocol.client.requests import encode
 
@@ -161,6 +161,8 @@ def main() -> None:
     if options.publish:
         (ROOT / capacity_report.RESULT).write_text(json.dumps(result, indent=1) + "\n")
         (ROOT / capacity_report.PAGE).write_text(capacity_report.page(ROOT))
+        for path, text in publish.pages(ROOT).items():  # the README's chart
+            path.write_text(text)
 
 
 if __name__ == "__main__":

@@ -45,6 +45,12 @@ def markdown(result: dict[str, Any]) -> str:
     )
 
 
+def headline(result: dict[str, Any]) -> dict[str, Any]:
+    """Return the row for the README's chart: the pages, in the largest container."""
+    pages: list[dict[str, Any]] = [row for row in result["rows"] if row["values"] == "pages"]
+    return max(pages, key=lambda row: row["limit_mb"])
+
+
 def page(root: Path) -> str:
     """Return the benchmarks page, with the table of the saved result."""
     text, table = (root / PAGE).read_text(), markdown(json.loads((root / RESULT).read_text()))

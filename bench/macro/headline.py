@@ -7,6 +7,7 @@ from html import escape
 from statistics import geometric_mean, median
 from typing import Any, Final, NamedTuple
 
+from bench import capacity_report
 from bench.macro import busy_shards, few_clients, overview, report_cache, snapshots
 from bench.macro.load import CLIENTS
 from bench.macro.report_overview import Overview
@@ -56,6 +57,14 @@ def throughputs(result: dict[str, Any]) -> Iterator[Row]:
             yield _rates(label, redis, busy_shards.mean_ratio(part, busy_shards.DEFAULT))
 
 
+def gains(result: dict[str, Any]) -> Iterator[Row]:
+    yield from throughputs(result)
+    if part := result.get("capacity"):
+        row = capacity_report.headline(part)
+        redis, ours = (row[name]["keys"] for name in (capacity_report.REDIS, capacity_report.ON))
+        yield Row(f"Pages in {row['limit_mb']} MB, with opt-in compression", redis, ours, "{:,.0f}")
+
+
 def _rates(label: str, redis: float, ratio: float) -> Row:
     return Row(label, redis / 1e3, redis * ratio / 1e3, "{:.1f}k/s")
 
@@ -91,7 +100,7 @@ def svg(result: dict[str, Any]) -> str:
         _text(BARS_LEFT + 160, 24, "shardis"),
     ]
     y = 36
-    for heading, rows in ("Higher is better", throughputs), ("Lower is better", costs):
+    for heading, rows in ("Higher is better", gains), ("Lower is better", costs):
         parts.append(_text(16, y + 18, heading, ' font-weight="bold"'))
         y += HEADING_HEIGHT
         for row in rows(result):

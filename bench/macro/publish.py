@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+from bench import capacity_report
 from bench.macro import (
     busy_saves,
     busy_shards,
@@ -71,6 +72,8 @@ def pages(root: Path) -> dict[Path, str]:
     texts = {}
     if (root / RESULT).exists():
         result = json.loads((root / RESULT).read_text())
+        if (root / capacity_report.RESULT).exists():
+            result["capacity"] = json.loads((root / capacity_report.RESULT).read_text())
         summary, details = _summary(result), report.overview(result)
         texts[root / ABSOLUTE] = f"{ABSOLUTE_HEAD}\n{Overview(result).absolute()}\n"
         texts[root / HEADLINE] = headline.svg(result)
