@@ -265,7 +265,7 @@ cdef class Evictor:
 
 
 cdef inline bint belongs_to_undo(const Entry *entry) noexcept nogil:
-    cdef const char *prefix = b"shardctl:undo:"     # see receipts.py and staging.py in shardctl/undo
+    cdef const char *prefix = b"shardctl:undo:"     # its receipts, and its staging marker
     cdef size_t n
     cdef const char *key = entry_key(entry, &n)
     return n >= strlen(prefix) and memcmp(key, prefix, strlen(prefix)) == 0
