@@ -58,13 +58,15 @@ def float_writes(rng):
 def test_a_replica_stores_what_its_primary_does(servers, first, second):
     primary, replica = servers[first], servers[second]
     replicas.call(primary, "REPLICAOF", "NO", "ONE")
-    primary.flush()
-    replicas.call(primary, "DEBUG", "POPULATE", 1000)  # arrives in the full sync
-    replicas.follow(replica, primary)
-    with primary.client(120) as client:
-        replies = client.pipeline(list(float_writes(Random(1))))
-    assert not [reply for reply in replies if reply.startswith(b"-")]
-    replicas.await_sync(primary, replica)
+    replicas.call(primary, "DEBUG", "CHANGE-REPL-ID")
+    for seed in range(2):  # the first round arrives in the full sync, and the second in the stream
+        primary.flush()
+        with primary.client(120) as client:
+            replies = client.pipeline(list(float_writes(Random(seed))))
+        assert not [reply for reply in replies if reply.startswith(b"-")]
+        replicas.call(replica, "REPLICAOF", "127.0.0.1", primary.port)
+        replicas.await_sync(primary, replica)
+    assert replicas.full_syncs(primary) == 1
 
 
 def test_a_member_is_within_no_distance_of_itself(servers):
