@@ -16,6 +16,7 @@ from shardctl.assess.monitor import Capture
 from shardctl.assess.profile import Profile
 from shardctl.assess.verdict import Spanning, Verdict, fixed_shards, judge, spanning
 from shardctl.diagnosis.rules import recommend
+from shardctl.migrate.compression import CompressionGain
 
 
 class NoCommands(Exception):
@@ -39,6 +40,7 @@ class Assessment:
     key_groups: list[str]  # lines for the config file
     withheld_key_groups: int  # always 0, because no rule contains an ID; scripts may read it
     verdict: Verdict
+    compression: CompressionGain | None  # None for a capture, or if no key could be read
 
 
 def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessment:
@@ -74,6 +76,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
         [f"key-group {text}" for rule, text in lines if rule in used],
         0,
         judge(profile, sample, statistics, cpus),
+        statistics.compression,
     )
 
 

@@ -6,7 +6,7 @@ Nothing here writes to the server, except `read_counters` when called with `adva
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -98,7 +98,7 @@ class Transfer:
         self.replaced = {key: size for key, size in self.replaced.items() if key not in keys}
 
     def memory(self, key: bytes) -> int:
-        return self.values.size(key) + KEY_OVERHEAD_BYTES
+        return self.values.memory(key) + KEY_OVERHEAD_BYTES
 
 
 def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list[bytes]]:
@@ -194,6 +194,27 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
             raise _taken(key)
 
 
+def still_differing(
+    client: Client,
+    transfer: Transfer,
+    names: list[bytes],
+    policy: Policy,
+    is_evictable: Callable[[bytes], bool],
+) -> list[bytes]:
+    """Return the `names` that lack the backup's value after a commit has found them in conflict.
+
+    Those that were written only since the plan may have that value, or have been evicted again.
+    """
+    if not names:
+        return []
+    client.call("SELECT", str(transfer.target))
+    new = set(names).intersection(transfer.keys).difference(transfer.conflicts)
+    keys = [key for key in new if transfer.name(key) == key]
+    found = {key: is_equal for key, _, is_equal in _existing(client, transfer, keys, policy)}
+    settled = {key for key in keys if found.get(key, is_evictable(key))}
+    return [name for name in names if name not in settled]
+
+
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
     """Return the conflicting keys that look like ID counters in the backup and on the server.
 
@@ -232,9 +253,10 @@ def _existing(
             if size > min(COMPARED_BYTES_MAX, SPLIT_BYTES + 4 * values.size(key)):
                 yield key, size, False
                 continue
-            if (total := total + size) > BATCH_BYTES_MAX:
+            plain = max(size, values.size(key))  # the server may have compressed it
+            if (total := total + plain) > BATCH_BYTES_MAX:
                 groups.append([])
-                total = size
+                total = plain
             groups[-1].append((key, size))
         for group in filter(None, groups):
             names = [transfer.name(key) for key, _ in group]

@@ -127,8 +127,9 @@ LONG = [
     *files("integration", "released_interfaces"),
     *files("meta", "launcher"),
     *files("integration", "busy_slots cache_databases cached_pages memory_pressure"),
-    *files("integration", "eviction_rule_changes"),
-    *files("checking", "memory_pressure slow_scripts"),
+    *files("integration", "eviction_rule_changes small_cache"),
+    *files("integration", "compression"),
+    *files("checking", "memory_pressure one_connection slow_scripts"),
     *files("integration", "restart_resize"),
     *files("production", "huge_values"),
     *files("property", "chunked_values"),
@@ -168,6 +169,7 @@ SAMPLES = [
     "sim/test_backpressure.py::test_a_suspended_client_*",
     "integration/test_appendonly.py::test_what_was_answered_is_there_after_a_kill*",
     "integration/test_cluster.py::test_redis_py_*",
+    "integration/test_compression.py::test_info_*",
     *(
         f"integration/test_dashboard.py::test_{name}_*"
         for name in ("without_signing_in", "a_frame_has", "slots_are_moved", "metrics_add_up")

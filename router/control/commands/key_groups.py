@@ -28,6 +28,7 @@ from protocol.settings.words import bytes_of, text_of
 from protocol.slots import active_groups
 from router.acl.users import Acl
 from router.config import Config, ConfigError, ValueRefused
+from router.config.auto_memory import lent_bytes
 from router.config.key_groups import (
     DIRECTIVE,
     IN_CLUSTER_MODE,
@@ -62,12 +63,13 @@ async def shardis_key_groups(
     """
     if active_groups().learned and not acl.shows_key_names(call.caller.get("user")):
         raise CommandError(b"NOPERM learned key groups need permission to SCAN and read all keys")
-    used = supervisor.plan.page.total("used_memory")  # the data files are rarely larger than this
-    directory, needed = Path(config["dir"]), used
+    used = supervisor.plan.page.total("used_memory")
+    plain = supervisor.plan.page.total("plain_memory")  # the data files are rarely larger than this
+    directory, needed = Path(config["dir"]), plain
     # Converting the AOFs needs room for both the temporary RDB files and the new base files.
     if config["appendonly"]:
         directory = rewriter.place.path
-        needed = aof_disk_bytes(used, used, config["shards"])
+        needed = aof_disk_bytes(plain, plain, config["shards"])
     try:
         is_regrouping = regrouping.is_active  # read this first, as it may change during the awaits
         status = {
@@ -77,7 +79,7 @@ async def shardis_key_groups(
             "bytes_needed": needed,
             "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
             "memory_needed": upgrade_bytes(used, len(supervisor.shards)),
-            "memory_free": max(spare_memory(), 0),
+            "memory_free": max(spare_memory() + lent_bytes(config, used), 0),
             "can_restart": not _is_container_command() and "-" not in sys.argv,
             "learned": KeyGroups.of(active_groups().learned).encode(),
             "can_regroup": len(supervisor.shards) == 1,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actors.ipc.pressure import PRESSURE, Holder, Level
-from actors.system.container import memory_bytes
+from actors.system.container import STATED, memory_bytes
 from actors.system.process_stats import own_process_stats
 from protocol.settings.eviction import cache_databases, eviction_policy
 from protocol.settings.transit import transit_budget
@@ -77,6 +77,7 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("mem_in_transit", total(figures.shards, "transit_bytes")),
         ("mem_transit_budget", transit_budget(config.values)),
         ("mem_pubsub", pubsub),
+        *compression(figures, used),
         ("maxmemory_auto", int(is_automatic(config))),
         ("eviction_policy", policy),
         ("cache_databases", " ".join(map(str, cache_databases(config.values)))),
@@ -89,6 +90,18 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
     ]
 
 
+def compression(figures: Figures, used: int) -> Fields:
+    """Return the fields about compress-strings."""
+    stored = total(figures.shards, "compressed_stored_bytes")
+    plain = total(figures.shards, "compressed_plain_bytes")
+    return [
+        ("compressed_strings", total(figures.shards, "compressed_strings")),
+        ("compressed_strings_stored_bytes", stored),
+        ("compressed_strings_plain_bytes", plain),
+        *sized("used_memory_uncompressed", used + max(plain - stored, 0)),
+    ]
+
+
 def pressure() -> Fields:
     """Return the level of memory pressure, and what each kind of holder has and has lost."""
     overflows = PRESSURE.ignores_stated_limit and PRESSURE.is_refusing
@@ -96,9 +109,10 @@ def pressure() -> Fields:
     return [
         ("mem_free", max(PRESSURE.free_bytes, 0)),
         ("mem_pressure_level", int(level)),
-        ("mem_pressure", level.name.lower()),
+        ("mem_pressure", "unknown" if STATED.is_unenforced and not level else level.name.lower()),
         ("mem_refusing_writes", PRESSURE.is_refusing),
         ("mem_keys_exceed_limit", PRESSURE.ignores_stated_limit),
+        ("mem_limit_unenforced", int(STATED.is_unenforced)),
         *((f"mem_held_{one.name.lower()}", PRESSURE.held_bytes(one)) for one in Holder),
         *((f"mem_drops_{one.name.lower()}", PRESSURE.drops(one)) for one in Holder),
     ]

@@ -19,9 +19,8 @@ from actors.ipc.rounds import port_receiver
 from persistence.commit.debts import WAITING
 
 cimport cython
-from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from actors.ipc.contention cimport Contention, contention_in
 from actors.ipc.mailbox cimport Link
@@ -31,11 +30,11 @@ from actors.ipc.unread cimport UnreadInput
 from protocol.bundles cimport is_bundle
 from protocol.envelope cimport (
     MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE,
-    RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TO_PATTERN, TRANSACTION_COUNTER_BITS,
-    TURN_END, CancelHeader, CommandHeader, ReadHeader, RequestHeader, RunHeader, SubscribeHeader,
-    SubscriptionEntry, TurnHeader, parts_left, run_size,
+    RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TRANSACTION_COUNTER_BITS, TURN_END,
+    CancelHeader, CommandHeader, ReadHeader, RequestHeader, RunHeader, TurnHeader, parts_left,
+    run_size,
 )
-from protocol.native cimport fatal, likely, prefetch, unlikely
+from protocol.native cimport likely, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.table cimport CommandSpec
 from shards.execution.batch.answers cimport Answers, Peer, is_suspended, peer_of
@@ -46,11 +45,11 @@ from shards.execution.state.locks cimport (
 from shards.execution.batch.parked cimport (
     ParkedRuns, has_parked, is_pinned, is_untouched, should_defer,
 )
+from shards.execution.batch.subscribing cimport apply_subscriptions
 from shards.execution.call.delegates cimport Delegates, must_publish
 from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
 from shards.execution.state.waiting cimport Transaction, commands_of, headers_of, label_of
-from shards.lane.channels cimport Channels
 from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
@@ -60,6 +59,7 @@ from shards.lane.wall_clock cimport wall_ms
 cdef enum:
     WINDOW = 16
     MESSAGES_MAX = 64                   # answered by one reply
+    SHARED_REPLY_RUNS = 4               # see `is_reply_due`
     SERVICE_MESSAGES_MAX = 256          # taken in one go: then control messages and the cron have theirs
     SERVICE_MS_MAX = 20                 # the same limit in time, for slow commands
     CONTINUED_BYTES_MIN = 16 << 10      # such a message may be one of many from a long pipeline
@@ -125,9 +125,13 @@ cdef int discard_function_runs(functions) except -1:
     return 0
 
 
-cdef inline bint is_reply_due(Runner runner, uint64_t since) noexcept:
-    return runner.clock is None and exceeds(
-        <size_t>((runner.begun - since) * runner.ns_per_tick * 0.001), EARLY_REPLY_US)
+cdef inline bint is_reply_due(Answers answers, uint64_t since, bint has_backlog) noexcept:
+    """Each reply wakes the worker, so a backlog of slow commands is answered a few at a time."""
+    cdef Runner runner = answers.runner
+    cdef size_t elapsed_us = <size_t>((runner.begun - since) * runner.ns_per_tick * 0.001)
+    if has_backlog and answers.parts < SHARED_REPLY_RUNS:
+        elapsed_us //= <size_t>SHARED_REPLY_RUNS
+    return runner.clock is None and exceeds(elapsed_us, EARLY_REPLY_US)
 
 
 cdef int reply_early(Answers answers, Peer peer) except -1:
@@ -599,29 +603,7 @@ cdef class Executor:
 
     cdef int _subscribe(self, uint32_t link, const char *data, size_t n) except -1:
         """A worker's clients want to hear more, or less."""
-        cdef SubscribeHeader header
-        cdef SubscriptionEntry entry
-        cdef Channels channels = self.answers.channels
-        cdef const char *end = data + n
-        cdef dict asked = {}        # what its client has asked for a moment ago
-        cdef bytes name
-        memcpy(&header, data, sizeof(SubscribeHeader))
-        data += sizeof(SubscribeHeader)
-        while data < end:
-            memcpy(&entry, data, sizeof(SubscriptionEntry))
-            data += sizeof(SubscriptionEntry)
-            if unlikely(entry.length > <size_t>(end - data) or entry.kind > TO_PATTERN):
-                # Never by a worker of ours: nothing in the envelope can be trusted.
-                fatal(b"truncated subscription entry in a worker's message")
-            name = PyBytes_FromStringAndSize(data, entry.length)
-            channels.change(link, entry.kind, name, entry.clients)
-            if header.since_ns and entry.clients > 0:
-                (<dict>asked.setdefault(entry.kind, {}))[name] = None
-            data += entry.length
-        if asked:
-            self.serving.withheld.catch_up(link, header.number, asked, header.since_ns)
-        if header.number:
-            channels.know(link, header.number)
+        apply_subscriptions(self.serving.withheld, link, data, n)
         if unlikely(len(self.awaited) > 0):
             self._heard_from(link)
         return 0
@@ -716,8 +698,8 @@ cdef class Executor:
                 answers.execute(step.header, &step.key, step.raw)
                 if step.left == 0:
                     answers.close_part(PART_DONE, 0)
-                    if unlikely(is_reply_due(self.runner, replied)) and (
-                            i + 1 < count or left or cursor < end):
+                    if (i + 1 < count or left or cursor < end) and unlikely(is_reply_due(
+                            answers, replied, i + SHARED_REPLY_RUNS < count or cursor < end)):
                         reply_early(answers, peer)
                         replied = self.runner.begun
                     stalled = peer.stalled or is_suspended(peer, step.run)
