@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.system.disk_queue import DATA_DISK
-from persistence.aof import log_layout, nesting, precedence
+from persistence.aof import log_layout, nesting
 from persistence.aof.recency import (
     Newer,
     is_outdated,
@@ -41,6 +41,7 @@ from persistence.files.renaming import Rename
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
 from router.common.log import logger
 from router.config import Config
+from router.control.durability.aof import precedence
 from router.control.durability.snapshots.restoring import settle_copy
 
 RDB_NOT_LOADED: Final = (
