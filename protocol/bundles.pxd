@@ -1,7 +1,8 @@
 """A *bundle*: the one-phase requests of a round, which commit as one transaction.
 
 With the AOF or replication, a cross-shard write must stay hidden until every shard has logged its
-part. A bundle pays for that once, for all its *members* (docs/decisions/commit-by-the-round.md).
+part. A bundle pays for that once, for all its *members*
+(docs/internals/decisions/commit-by-the-round.md).
 Each participant gets two runs (envelope.pxd), which have a TransactionHeader and no commands:
 
     BUNDLE_COMMIT   Its bytes are a BundleHeader, and then a run for each member that has keys on

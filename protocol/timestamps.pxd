@@ -1,4 +1,4 @@
-"""A transaction's two times in one integer (docs/decisions/one-clock.md).
+"""A transaction's two times in one integer (docs/internals/decisions/one-clock.md).
 
 The low bits are its expiry time in Unix ms. The high bits say how much later its wall time is, so a
 plain Unix time is a timestamp whose two times are equal. Lock grants return timestamps, and

@@ -3,7 +3,7 @@
     time(position) = the time of the first pin at or after it; without one, the system clock
 
 A request that runs on several shards without locks is *pinned* by the first shard to reach it.
-See docs/decisions/one-clock.md.
+See docs/internals/decisions/one-clock.md.
 
 Contract
 1. Once a position is pinned, all shards get the same time for it.

@@ -3,8 +3,8 @@
 libzmq takes every message through an I/O thread on either side, which makes six wake-ups of a
 message and its answer between two processes where two would do. A worker and a shard need one
 DEALER socket with one peer of all that ZeroMQ is, so this link reads and writes the unix socket
-itself (docs/decisions/zeromq-without-io-threads.md). Its peer is another ZmtpLink or a DEALER
-socket of libzmq: the bytes are the same, ZMTP 3.1 with the NULL mechanism
+itself (docs/internals/decisions/zeromq-without-io-threads.md). Its peer is another ZmtpLink or
+a DEALER socket of libzmq: the bytes are the same, ZMTP 3.1 with the NULL mechanism
 (https://rfc.zeromq.org/spec/37/).
 
     greeting (64 bytes), READY command, then messages: flags, length (1 byte or 8), body

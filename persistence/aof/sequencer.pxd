@@ -1,4 +1,4 @@
-"""Numbers a shard's AOF writes, and records what each depends on (docs/formats.md).
+"""Numbers a shard's AOF writes, and records what each depends on (docs/internals/formats.md).
 
 A write depends on everything that other shards had published when it was sealed. A shard publishes
 a write before any client can see its effects, so these dependencies include whatever a client knew

@@ -3,9 +3,9 @@
     retract, note   a command has been admitted: its line, which counts from `settle` on
     settle          the session has taken the command, and goes on after it
     retract         it has not: it was refused, or will be looked at again
-    take            all lines that count, for the router (router/control/clients/feed.py): it puts
-                    those of all processes in one order, and hands them to those who have clients
-                    that monitor
+    take            all lines that count, for the router (router/control/clients/monitor_stream.py):
+                    it puts those of all processes in one order, and hands them to those who have
+                    clients that monitor
 
 Lines of commands that no session scans (an EXEC's, a script's) come by `note_arguments`.
 While nobody monitors, `on` is false and nobody calls any of it.

@@ -1,4 +1,4 @@
-"""The time at which TTLs start, and that commands report (docs/decisions/one-clock.md).
+"""The time at which TTLs start, and that commands report (docs/internals/decisions/one-clock.md).
 
 Only expiry uses `store.now_ms`. The two are equal unless the shard has fallen behind.
 """

@@ -186,6 +186,7 @@ def test_the_site_and_the_index_have_all_pages() -> None:
 
 def test_the_pages_that_messages_and_configs_cite_exist() -> None:
     suffixes = (".py", ".conf", ".yaml", ".yml", ".toml", ".json", ".service", ".js", ".html")
+    suffixes += (".pyx", ".pxd")
     cited = {
         (str(path), name)
         for path in tracked()

@@ -16,7 +16,8 @@ Contract
 2. It need not wait for the client's earlier runs either: even parked, they are queued on their
    keys. Pub/sub messages have no keys, so an EXEC that publishes does wait.
 3. All its lock requests leave in one round, and all shards admit rounds in the same order. It can
-   therefore wait in all shards without deadlock (docs/decisions/one-order-for-all-shards.md).
+   therefore wait in all shards without deadlock
+   (docs/internals/decisions/one-order-for-all-shards.md).
 4. `orders_all`: there are no shard ports, so every command has a position in the global order.
    Commands that share a key execute by position, so reads need no locks.
 5. Writes then commit in one phase. Their subtransactions stay in the journal until all are
@@ -38,7 +39,7 @@ Contract
 11. EXECs that queue for the same keys would each hold them for two round trips. The host batches
     these.
 12. All parts run at one time: with locks, that of the last grant. A shard that has TTLs therefore
-    only prepares locked reads, and executes them at COMMIT (docs/decisions/one-clock.md).
+    only prepares locked reads, and executes them at COMMIT (docs/internals/decisions/one-clock.md).
 13. KEYS on a large dataset is a *long read* (shards/execution/batch/long_reads), and so is a query
     of many time series. Long reads have a limit of their own instead of `reply_bytes_max`, so that
     other transactions do not wait.

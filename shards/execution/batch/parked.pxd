@@ -11,7 +11,7 @@ A bulk run cannot do that, so its worker sends the client's next commands to no 
 A command runs at the time of its position (actors/ipc/timeline), however long it was parked. A slow
 pipeline is *deferred* after a time slice, or sooner if a later request has stopped its clock: the
 rest takes a new position, behind other clients.
-See docs/decisions/one-clock.md.
+See docs/internals/decisions/one-clock.md.
 
 A suspended client (protocol/backpressure) gives up its tickets, and is deferred when it continues.
 

@@ -13,7 +13,7 @@ Contract
    SWAPDB). A command without a ticket counts as SHARES or CHANGES while it runs.
 3. Who holds everything on one shard waits for nobody there. All shards get requests in the same
    order, so there is no deadlock across shards
-   (docs/decisions/one-order-for-all-shards.md).
+   (docs/internals/decisions/one-order-for-all-shards.md).
 4. Keys are names, as those of all databases share a lock: MOVE, COPY and SWAPDB need no more. They
    are known by their 64-bit hashes; two keys with one hash wait for each other, which harms nobody.
 5. A shard without tickets looks at nothing here: `tickets` is 0. With some, `by_slot` tells in O(1)

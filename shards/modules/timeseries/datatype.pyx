@@ -1,4 +1,5 @@
-"""The hooks of the time series type, with RedisTimeSeries's RDB layout (docs/formats.md)."""
+"""The hooks of the time series type, with RedisTimeSeries's RDB layout
+(docs/internals/formats.md)."""
 
 from shards.modules.timeseries import peers
 

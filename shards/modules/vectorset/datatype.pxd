@@ -1,4 +1,4 @@
-"""The hooks of vector sets, with Redis's RDB layout (docs/formats.md)."""
+"""The hooks of vector sets, with Redis's RDB layout (docs/internals/formats.md)."""
 
 from shards.types.kinds cimport EntryType
 
