@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from dashboard.alerts import Evidence, panel
 from dashboard.connection import Connection, Credentials, Polls, Refusal, Target
+from dashboard.group import group_of
 from dashboard.history import History, SlotHistory
 from dashboard.latency import SECTION, CommandLatency
 from dashboard.replication_history import ReplicationHistory
@@ -254,6 +255,7 @@ class Sampler:
             "peers": list(self.replication.peers),
             "backup_age_seconds": look.status.replication.backup_age_seconds,
             "backup_restorable": look.info.get("backup_restorable") != "0",
+            "group": group_of(look.info),
         }
         earlier = self._minute[0]
         trend = Trend(earlier.info, look.at - earlier.at, self.history.restarts)

@@ -11,6 +11,7 @@ class Machine:
     cpus: int
     workers: int
     shards_max: int
+    is_short_of_memory: bool = False  # the memory sets `shards_max`, and not the CPUs
 
 
 @dataclass(frozen=True, slots=True)

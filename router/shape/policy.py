@@ -152,13 +152,22 @@ def _best_count(forecast: Forecast, limit: int) -> int:
 
 def advise_quiet(machine: Machine) -> Advice:
     """Return the advice to stay at one shard, for a server that has no use for a second one."""
-    reason = "there is only one CPU" if machine.shards_max < 2 else "one shard is not the limit"
-    return Advice(1, reason, split_outlook(machine.shards_max))
+    reason = _scarcity(machine) if machine.shards_max < 2 else "one shard is not the limit"
+    return Advice(1, reason, split_outlook(machine.shards_max, machine.is_short_of_memory))
 
 
-def split_outlook(shards_max: int) -> str:
+def _scarcity(machine: Machine) -> str:
+    """Return why the server may not have more than `machine.shards_max` shards."""
+    if machine.is_short_of_memory:
+        return "more processes would take too much of the memory"
+    if machine.shards_max < 2:
+        return "the server started with only one CPU"
+    return f"there are only {machine.cpus} CPUs"
+
+
+def split_outlook(shards_max: int, is_short_of_memory: bool) -> str:
     if shards_max < 2:
-        return "It needs a second CPU to split"
+        return f"It needs {'more memory' if is_short_of_memory else 'a second CPU'} to split"
     return "It splits when the shard stays saturated while a CPU is idle"
 
 
@@ -209,7 +218,7 @@ def advise_several(machine: Machine, load: Load) -> Advice:
     if has_spare_shards(machine, load):
         return Advice(1, "the workers are the limit, and one shard can take the load", "")
     if shards > machine.shards_max:
-        return Advice(machine.shards_max, f"there are only {machine.cpus} CPUs", MERGE_OUTLOOK)
+        return Advice(machine.shards_max, _scarcity(machine), MERGE_OUTLOOK)
     if (limit := usable_shards(machine, load)) > shards:
         return Advice(limit, f"all {shards} shards were saturated", MERGE_OUTLOOK)
     return Advice(shards, "", MERGE_OUTLOOK)

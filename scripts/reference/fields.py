@@ -147,6 +147,8 @@ SOMETIMES = {
         "run a failover; `impossible` if too few could without the primary's machine; "
         "`unknown` if a step is not known to be possible.",
         "failover_readiness_reason": "What is wrong with each sentinel or replica.",
+        "group_sentinelN": "A sentinel's `address`, and its `state`, which takes the rest of the "
+        "line: `ok`, or why it could not run a failover.",
         "replica_ageN": "A replica's `ip` and `port`, and the age in `seconds` of the oldest write "
         "that it has not acknowledged.",
         "certificateN": "A loaded certificate file's `directive`, `expires_at` in Unix time, and "
@@ -188,6 +190,7 @@ SOMETIMES = {
         "stalled_seconds": "For how long replication has not advanced, from two seconds on.",
         "stalled_reason": "The cause of the stall.",
         "sentinel_state": "A group member's [readiness](availability.md#readiness).",
+        "sentinel_state_reason": "Why the member is `isolated`.",
         "failover_steps": "`possible`, or why this member may refuse a sentinel's commands.",
         "member_id": "A group member's ID, which changes if it loses its volume.",
         "member_position": "[How recent](availability.md#comparing-positions) its data is.",

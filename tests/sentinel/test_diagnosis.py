@@ -7,7 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from dashboard.group import group_of
 from router.control.health.readiness import DENIED, verdict
+from shardctl.common.status import parse_info
 from tests.sentinel.fleet import Fleet, Process
 from tests.sentinel.groups import SERVER, Group
 from tests.support.diagnosis import findings
@@ -62,6 +64,9 @@ def test_a_busy_group_has_no_finding_until_it_cannot_fail_over(sentinel):
         expect("impossible", "no replica to promote")
         group.sentinel.crash()
         expect("impossible", "does not answer")
+        shown = group_of(parse_info(primary.ask("INFO")))
+        assert shown["readiness"] == "impossible"
+        assert [one["state"] for one in shown["sentinels"]] == ["does not answer"]
         primary.crash()
         primary.start(wait=False)
         fleet.until(lambda: "NOPRIMARY" in primary.ask("PING"))

@@ -14,6 +14,7 @@ import pytest
 from replication.status import LinkStatus
 from router.control.group.membership.decision import View
 from router.control.group.membership.isolation import IsolationMonitor
+from shardctl.diagnosis.checks.group import noprimary
 
 OWN, OTHER = ("own", 1), ("other", 1)
 CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-replica-period": 1}
@@ -80,6 +81,24 @@ CLOSED = {
 @pytest.mark.parametrize("case", OPEN)
 def test_the_port_stays_open_if_no_other_server_would_do_better(case):
     assert all(Server(**OPEN[case]).port_states(6))
+
+
+@pytest.mark.parametrize(
+    ("case", "cause"),
+    [
+        ("deposed primary", "acts as a primary"),
+        ("replica cut off from the primary only", "no link"),
+    ],
+)
+def test_doctor_repeats_the_cause_that_the_server_has_seen(case, cause):
+    server = Server(**CLOSED[case])
+    monitor = IsolationMonitor(CONFIG, server, server, server.set_port)
+    for now in range(4):
+        asyncio.run(monitor.check(now))
+    info = dict([("sentinel_state", "isolated"), *monitor.fields])
+    (found,) = noprimary.run(SimpleNamespace(info=info))
+    assert cause in found.what
+    assert ("accept-loss" in found.remedy) == (cause == "no link")
 
 
 @pytest.mark.parametrize("case", CLOSED)

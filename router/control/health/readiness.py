@@ -74,7 +74,11 @@ async def survey(
         loss = "impossible", "; ".join([*(loss or ())[1:], *blocked])
     else:
         doubts += blocked or [f"this server {own}"] * (own != steps.POSSIBLE)
-    return verdict(texts, loss, doubts)
+    listed = [
+        (f"group_sentinel{number}", f"address={_name(at)},state={text or 'ok'}")
+        for number, (at, text) in enumerate(texts.items())
+    ]
+    return [*verdict(texts, loss, doubts), *listed]
 
 
 async def _ask(queries: Queries, sentinel: Address, voters: int) -> str | Outlook:
@@ -196,10 +200,10 @@ def problem_of(
 ) -> str:
     """Return what would stop a sentinel's failover, given its SENTINEL MASTER and REPLICAS."""
     reachable = [one for one in replicas if UNFIT_FLAGS.isdisjoint(one["flags"].split(","))]
+    if primary["role-reported"] != "master":  # first, because that also makes it seem down
+        return "takes a replica for the primary"
     if "s_down" in primary["flags"].split(",") and not reachable:
         return "cannot reach or log in to any server: check its auth-pass"
-    if primary["role-reported"] != "master":
-        return "takes a replica for the primary"
     unannounced = max(int(primary["num-slaves"]) - len(replicas), 0)
     if not (unannounced or any(_is_candidate(primary, one) for one in replicas)):
         return "has no replica to promote: none is reachable, synced and of a priority above 0"

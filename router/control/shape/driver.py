@@ -77,7 +77,8 @@ class Driver:
         return reshaper.active and (not reshaper.obstacle() or (is_unsplit and reshaper.is_saving))
 
     def _machine(self) -> Machine:
-        return Machine(processors(), self._config["io-workers"], self._reshaper.shards_max)
+        reshaper, workers = self._reshaper, self._config["io-workers"]
+        return Machine(processors(), workers, reshaper.shards_max, reshaper.is_short_of_memory)
 
     async def _tick(self) -> None:
         advisor, reshaper = self._advisor, self._reshaper

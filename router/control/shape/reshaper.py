@@ -70,6 +70,7 @@ class Reshaper:
         self._failure = ""  # why the last resize was abandoned, until another one succeeds
         self._blocked_merge_at = -math.inf  # when a merge last failed or had to wait
         self.shards_max = default_shards()  # the most shards that this machine should run
+        self.is_short_of_memory = self.shards_max < default_shards(cpus=processors())
         self.decisions: Counter[str] = Counter()  # by the names in DECISIONS
         self.ticks = 0  # the number of times that the policy has run
         self.changed_at = time.monotonic()  # when the server started or the last resize ended
@@ -387,7 +388,7 @@ class Reshaper:
             return reason, "A replica takes the shape of a shardis primary, or keeps its own"
         if self.shards > 1:
             return reason, MERGE_OUTLOOK
-        return reason, split_outlook(self.shards_max)
+        return reason, split_outlook(self.shards_max, self.is_short_of_memory)
 
     def figures(self) -> dict[str, Any]:
         """Return the fields of INFO shards and SHARDIS SHARDS."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from shardctl.common.escaping import printable
 from shardctl.common.status import with_prefix
 from shardctl.diagnosis.checks.model import Finding, Level, advice, check, risk, wrong
 from shardctl.diagnosis.checks.reading import Reading, Source
@@ -18,15 +19,22 @@ READINESS: Final = {
 
 @check("noprimary")
 def noprimary(reading: Reading) -> Iterator[Finding]:
-    """This member has no role, or is cut off from its group"""
-    if (state := reading.info.get("sentinel_state")) in ("asking", "isolated"):
-        yield wrong(
-            "This member has no role, so clients get NOPRIMARY."
-            if state == "asking"
-            else "This member is cut off from its group, and has closed primary-port.",
-            "The server log says what it is waiting for. Start the other servers and sentinels. "
-            "If they will not return, run 'shardctl accept-loss'.",
-        )
+    """This member has no role, or has closed `primary-port`"""
+    state, reason = reading.info.get("sentinel_state"), reading.info.get("sentinel_state_reason")
+    remedy = (
+        "The server log says what it is waiting for. Start the other servers and sentinels. "
+        "If they will not return, run 'shardctl accept-loss'."
+    )
+    if state == "asking":
+        yield wrong("This member has no role, so clients get NOPRIMARY.", remedy)
+    elif state == "isolated":
+        if reason and reason.startswith("it acts as a primary"):
+            remedy = (
+                "To rejoin the group, run REPLICAOF with that address, which discards this "
+                "member's own writes. To move the primary's role, use 'shardctl failover'."
+            )
+        because = f", because {printable(reason)}" if reason else ". The server log says why"
+        yield wrong(f"This member has closed primary-port{because}.", remedy)
 
 
 @check("noreplicas", Source.CONFIG)

@@ -43,6 +43,11 @@ class IsolationMonitor:
         self._queries = queries
         self._set_port = set_port
         self._suspected_at: float | None = None
+        self._reason = ""
+
+    @property
+    def fields(self) -> list[tuple[str, str]]:
+        return [("sentinel_state_reason", self._reason)] if self._replication.is_isolated else []
 
     async def run(self) -> None:
         while self._config["sentinel-group"] and self._config["primary-port"]:
@@ -61,6 +66,7 @@ class IsolationMonitor:
         elif self._suspected_at is None:
             self._suspected_at = now
         elif now - self._suspected_at >= CONFIRM_SECONDS and not replication.is_isolated:
+            self._reason = reason
             replication.is_isolated = await self._set_port(False)
             if replication.is_isolated:
                 logger.warning("Closed primary-port, because this server is isolated: %s", reason)
@@ -94,6 +100,8 @@ class IsolationMonitor:
         silence_ms = min(view.primary_silence_ms for view in views if view.primary == named)
         if silence_ms > HEALTHY_SILENCE_MS_MAX or await queries.is_own(named):
             return ""
+        if self._replication.primary is None:
+            return "it acts as a primary, but the sentinels' primary is {}:{}".format(*named)
         return "the primary {}:{} is up, but this server has no link to it".format(*named)
 
     async def _reaches_primary(self) -> bool:

@@ -106,7 +106,8 @@ class Member:
         # So while this server has no role, it lists the other servers as its replicas. The
         # sentinels can then find one to promote.
         candidates = self._candidates if self._replication.is_asking else []
-        return [*self._tracker.fields, *self.roster.fields, *self.elections.fields, *shared] + [
+        parts = self._tracker, self.roster, self.elections, self._isolation
+        return [*(field for part in parts for field in part.fields), *shared] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
             for index, (host, port) in enumerate(candidates)
         ]

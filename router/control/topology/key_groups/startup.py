@@ -38,8 +38,8 @@ def choose_key_groups(config: Config, place: AofLocation) -> None:
     config.derive(DIRECTIVE, str(groups))
     if stored is not None and groups != stored:
         logger.warning("Key groups changed from '%s' to '%s'", stored, groups)
-    elif groups:
-        logger.info("Key groups: %s", groups)
+    elif groups and groups != BUILT_IN:
+        logger.info("Key groups, which keep related keys on one shard: %s", groups)
     # Without an AOF, write nothing to a new directory until its first snapshot.
     try:
         if stored is not None and groups != stored:

@@ -67,3 +67,9 @@ def test_a_replica_whose_link_is_long_down_is_no_candidate(down_ms, is_ready):
 def test_a_step_in_doubt_rules_out_any_promise(down, state):
     problems = {("host", port): "is down" * (port < down) for port in range(3)}
     assert verdict(problems, None, ["a doubt"])[0][1] == state
+
+
+@pytest.mark.parametrize(("role", "cause"), [("master", "auth-pass"), ("slave", "takes a replica")])
+def test_the_password_is_blamed_only_if_no_other_cause_is_seen(role, cause):
+    primary = {"flags": "s_down,master", "role-reported": role, "num-slaves": "0"}
+    assert cause in problem_of(primary, [], 0)

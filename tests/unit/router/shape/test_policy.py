@@ -9,7 +9,13 @@ from protocol.settings.key_groups import NO_GROUPS, Rule
 from router.shape.classify import kind_of, needs_every_shard
 from router.shape.forecast import Forecast
 from router.shape.load import Load, Machine
-from router.shape.policy import advise_several, advise_split, forecast_split, split_warning
+from router.shape.policy import (
+    advise_quiet,
+    advise_several,
+    advise_split,
+    forecast_split,
+    split_warning,
+)
 from router.shape.traffic import Kind, Request
 from router.table import full_table
 from tests.support.traffic import cache, flow, sample, script
@@ -194,3 +200,12 @@ def test_a_split_warns_if_its_rules_put_nearly_all_work_in_one_slot(reads, warns
     groups = forecast_split(traffic, NO_GROUPS, 3, may_learn=True).groups
     assert groups.learned
     assert ("of the work is on one key" in split_warning(traffic, groups, 3)) == warns
+
+
+@pytest.mark.parametrize(
+    ("machine", "cause"), [(Machine(1, 1, 1), "CPU"), (Machine(2, 1, 1, True), "memory")]
+)
+def test_a_server_that_cannot_split_names_what_it_lacks(machine, cause):
+    advice = advise_quiet(machine)
+    named = [word for word in ("CPU", "memory") if word in f"{advice.reason} {advice.outlook}"]
+    assert named == [cause]
