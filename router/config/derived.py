@@ -16,7 +16,11 @@ FIELD: Final = "derived_config"
 
 def encode(config: Config) -> str:
     """Return the requested value of each derived directive, as the value of an INFO field."""
-    shown = {name: BY_NAME[name].kind.show(value) for name, value in sorted(config.derived.items())}
+    requested = dict(config.derived)
+    wanted = config.loaded.get("maxclients", 0)
+    if wanted > config["maxclients"] and "maxclients" not in config.changed:
+        requested["maxclients"] = wanted  # the start lowered it to fit the open file limit
+    shown = {name: BY_NAME[name].kind.show(value) for name, value in sorted(requested.items())}
     return urlencode(shown, errors="surrogateescape")
 
 

@@ -26,7 +26,8 @@ from shardctl.diagnosis.group_advice import advise, one_command
 from shardctl.diagnosis.host import examine_directory, read_host
 from shardctl.diagnosis.size import is_large
 
-COLOURS: Final = {"error": "red", "risk": "yellow"}
+COLOURS: Final = {"critical": "red", "warning": "yellow"}
+INDENT: Final = len("critical ")
 UNCHECKED_NAMES_MAX: Final = 12
 SAMPLE_SECONDS: Final = 1.0
 SAMPLES_MAX: Final = 15
@@ -102,10 +103,13 @@ def _examine_server(target: Target, sample_seconds: float) -> Report:
 
 def show_findings(findings: list[Finding]) -> None:
     for one in findings:
-        click.secho(f"{one.label:7}", nl=False, fg=COLOURS.get(one.label))
-        level = f" ({one.level.name.lower()})" * (one.level >= Level.WARNING)
-        click.echo(render.wrapped(f"{one.what} [{one.name}]{level}" if one.name else one.what, 7))
-        click.echo(" " * 7 + render.wrapped(one.remedy, 7) + "\n")
+        _show(one.label, f"{one.what} [{one.name}]" if one.name else one.what)
+        _show("", one.remedy, end="\n")
+
+
+def _show(label: str, text: str, end: str = "") -> None:
+    click.secho(label.ljust(INDENT), nl=False, fg=COLOURS.get(label))
+    click.echo(render.wrapped(text, INDENT) + end)
 
 
 def _remarks(report: Report) -> Iterator[str]:
@@ -180,14 +184,15 @@ def doctor(
         click.echo(f"{report.title}\n")
         show_findings(found + notes)
         for note in _remarks(report):
-            click.echo(f"note   {render.wrapped(note, 7)}\n")
+            _show("note", note, end="\n")
         if cross_shard.commands:
-            click.echo(f"note   {render.wrapped(cross_shard.describe(), 7)}\n")
+            _show("note", cross_shard.describe(), end="\n")
         for one in advice:
-            click.echo(f"note   {render.wrapped(one.describe(), 7)}")
-            click.echo(f"           {one.rule}\n       Apply it with: {one.command}\n")
+            _show("note", one.describe())
+            click.echo(f"{'':{INDENT}}    {one.rule}\n{'':{INDENT}}Apply it with: {one.command}\n")
         if len(advice) > 1:
-            click.echo(f"note   Apply all these rules in one restart: {one_command(advice)}\n")
+            command = one_command(advice)  # not wrapped, so that it can be copied
+            click.echo(f"{'note':{INDENT}}Apply all these rules in one restart: {command}\n")
         if not any(one.is_wrong or one.level >= Level.WARNING for one in diagnosis.findings):
             summary = "Nothing urgent found." if found else "No problems found."
             click.echo(summary + " Some checks did not run." * bool(diagnosis.unchecked))

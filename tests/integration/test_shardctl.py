@@ -144,7 +144,7 @@ def test_the_doctor_finds_what_a_test_has_done(own_server: Callable[..., Shardis
     done = shardctl(server, "doctor")
     assert "Persistence is disabled" in done.stdout, done
     assert "'shardctl slowlog'" in done.stdout
-    assert re.search(r"^advice \d+ commands? w", done.stdout, re.MULTILINE), done
+    assert re.search(r"^advice   \d+ commands? w", done.stdout, re.MULTILINE), done
     assert len(as_json(server, "doctor", "--strict", code=1)["findings"]) >= 2
 
 
@@ -158,6 +158,29 @@ def test_the_doctor_notices_that_every_request_fails(own_server: Callable[..., S
     (found,) = refused_check.run(after)
     assert found.what.startswith("50 of 50 requests failed")
     assert "NOSCRIPT" in found.what
+
+
+@pytest.mark.parametrize(("good", "expected"), [(0, ["50 of 50 SELECTs failed"]), (50, [])])
+def test_the_doctor_notices_that_every_select_fails(own_server, good, expected) -> None:
+    server = own_server(shards=1, workers=1)
+    with server.client() as client, Client(Target(port=server.port)) as doctor:
+        before = read(doctor)
+        client.pipeline([("SELECT", 99)] * 50 + [("SELECT", 1)] * good + [("GET", "key")] * 200)
+        after = read(doctor)
+    after.trend = Trend(before.info, 1, None)
+    assert [one.what[:23] for one in refused_check.run(after)] == expected
+
+
+def test_config_diff_accepts_a_maxclients_that_the_start_has_lowered(own_server, tmp_path) -> None:
+    def differs(count: int) -> bool:
+        (file := tmp_path / "shardis.conf").write_text(f"maxclients {count}\n")
+        return "maxclients" in json.loads(shardctl(server, "config", "diff", file, "--json").stdout)
+
+    wanted = 2_000_000_000  # above any open file limit
+    server = own_server(shards=1, workers=1, extra=("--maxclients", str(wanted)))
+    assert (differs(wanted), differs(100)) == (False, True)
+    assert shardctl(server, "config", "set", "maxclients", "100").returncode == 0
+    assert (differs(wanted), differs(100)) == (True, False)
 
 
 def test_config_diff_compares_what_was_requested(

@@ -48,8 +48,9 @@ class Finding:
 
     @property
     def label(self) -> str:
-        """The word that doctor prints before it. A risk that raises no alert is only advice."""
-        return "advice" if self.kind == "risk" and self.level is Level.ADVICE else self.kind
+        """The word that doctor prints before it: its level, unless it is a mere note."""
+        is_note = self.kind == "note" and self.level is Level.ADVICE
+        return "note" if is_note else self.level.name.lower()
 
     def as_json(self) -> dict[str, object]:
         named = {"name": self.name, "level": self.level.name.lower()} if self.name else {}

@@ -107,7 +107,9 @@ def _failing(reading: Reading) -> tuple[int, str]:
     requests = failures - other_failures + aborted, total - others + aborted
     # The commands that a script runs before it fails would hide it among all requests.
     scripts = script_failures - errors.get("NOSCRIPT", 0), calls
-    for (failed, count), what in (requests, "requests"), (scripts, "scripts"):
+    # A client gives up if it cannot select its database, so it sends no request that could fail.
+    selects = _outcomes(reading, ("select:",))
+    for (failed, count), what in (requests, "requests"), (scripts, "scripts"), (selects, "SELECTs"):
         if count > 0 and failed >= count * NEARLY_ALL:
             return min(failed, count), f"{number(count)} {what}"
     return 0, ""
