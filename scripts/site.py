@@ -40,8 +40,8 @@ PLACES = {
 PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
     "guide": (
-        *("install", "configure", "cache", "data", "three-servers", "scale", "monitor"),
-        *("upgrade", "troubleshooting", "checklist"),
+        *("install", "from-redis", "configure", "cache", "data", "three-servers", "scale"),
+        *("monitor", "upgrade", "troubleshooting", "checklist"),
     ),
     "develop": (
         *("examples", "differences", "transactions", "key-groups", "scripts", "newer-commands"),

@@ -29,7 +29,7 @@ from redis.crc import key_slot
 
 from tests.support import tracebacks
 from tests.support.patience import LIMIT_SECONDS, SCALE, attempts, until
-from tests.support.servers import ROOT, free_port, free_ports
+from tests.support.servers import ROOT, free_port, free_ports, oracle_binary
 
 PAGES = sorted(
     str(page.relative_to(ROOT / "docs"))
@@ -96,7 +96,7 @@ def shell(tmp_path):
 
 
 def test_the_guide_is_among_the_pages():
-    names = "install configure cache data scale monitor upgrade troubleshooting"
+    names = "install from-redis configure cache data scale monitor upgrade troubleshooting"
     guide = {f"guide/{name}.md" for name in names.split()}
     assert guide | {"develop/examples.md", "reference/security.md"} <= set(PAGES)
 
@@ -145,7 +145,10 @@ def test_the_commands_work_as_shown(page, shell, tmp_path):
     for tool in ("redis-cli", "openssl", "curl"):
         if not shutil.which(tool):
             pytest.skip(f"{tool} is not installed")
-    ports = {"7000": free_ports(5), "8379": free_port()}  # shard ports follow the main port
+    # Shard ports follow the main port.
+    ports = {"7000": free_ports(5), "7100": free_port(), "8379": free_port()}
+    if "redis-server" in "".join(blocks(page, "console")):
+        (tmp_path / "bin/redis-server").symlink_to(oracle_binary())
     for name, text in saved_files(page, ports).items():
         (shell["cwd"] / name).write_text(text)
     with contextlib.ExitStack() as stack:

@@ -10,7 +10,10 @@ This exercises the Redis features that Celery relies on:
 
 from __future__ import annotations
 
+import contextlib
 import importlib
+import re
+import shlex
 from collections.abc import Iterator
 from types import ModuleType
 
@@ -20,7 +23,7 @@ from celery.exceptions import TaskRevokedError
 
 from tests.integration.programs.processes import WORK_SECONDS, Worker, running
 from tests.support.patience import until
-from tests.support.servers import Configuration, Server, ServerPool
+from tests.support.servers import ROOT, Configuration, Server, ServerPool
 
 TASKS = 40
 APPLICATION = "tests.integration.programs.celery_tasks"
@@ -134,3 +137,23 @@ def test_what_is_revoked_does_not_run(
         with pytest.raises(TaskRevokedError):
             unwanted.get(timeout=30)
         assert wanted.get(timeout=30) == 7
+
+
+def test_the_guides_users_can_do_their_jobs_and_read_no_password(own_server, monkeypatch) -> None:
+    server = own_server()
+    with server.client() as client:
+        for page in "configure", "monitor":
+            line = re.search(r"ACL SETUSER .*", (ROOT / f"docs/guide/{page}.md").read_text())[0]
+            assert client.call(*shlex.split(line)) == b"+OK\r\n"
+        for user in "app", "metrics":
+            reply = client.call("ACL", "DRYRUN", user, "CONFIG", "GET", "requirepass")
+            assert b"has no permissions" in reply
+    monkeypatch.setenv("PROGRAM_PORT", str(server.port))
+    monkeypatch.setenv("PROGRAM_LOGIN", "app:APP-PASSWORD")
+    monkeypatch.setenv("PROGRAM_CONTROL", "1")  # as by default; it subscribes to a pattern
+    tasks = importlib.reload(importlib.import_module(APPLICATION))
+    with contextlib.closing(tasks.app), running(worker(server, "--concurrency=1")):
+        assert tasks.total.delay(1, 2).get(timeout=WORK_SECONDS) == 3
+        assert tasks.app.control.ping(timeout=WORK_SECONDS, limit=1)
+    with server.client() as client:
+        assert client.call("ACL", "LOG") == b"*0\r\n"

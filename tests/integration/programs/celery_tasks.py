@@ -4,6 +4,7 @@ Some tasks push to the list `marks` in database 1, so that a test can see that t
 
 Environment variables:
   PROGRAM_PORT     the port of the server under test
+  PROGRAM_LOGIN    if set, USER:PASSWORD of an ACL user who may use only the keys `app:*`
   PROGRAM_CONTROL  if set, enables Celery's remote control, which slows its workers' startup a bit
 """
 
@@ -15,7 +16,8 @@ import redis
 from celery import Celery
 
 PORT = os.environ.get("PROGRAM_PORT", "6379")
-URL = f"redis://127.0.0.1:{PORT}/"
+LOGIN = os.environ.get("PROGRAM_LOGIN", "")
+URL = f"redis://{LOGIN}{'@' if LOGIN else ''}127.0.0.1:{PORT}/"
 app = Celery("programs", broker=URL + "0", backend=URL + "2")
 app.conf.update(
     worker_enable_remote_control="PROGRAM_CONTROL" in os.environ,
@@ -24,6 +26,9 @@ app.conf.update(
     broker_transport_options={"priority_steps": list(range(3)), "queue_order_strategy": "priority"},
     worker_prefetch_multiplier=1,
 )
+if LOGIN:
+    app.conf.broker_transport_options["global_keyprefix"] = "app:"
+    app.conf.result_backend_transport_options = {"global_keyprefix": "app:"}
 
 
 def marks() -> redis.Redis:
