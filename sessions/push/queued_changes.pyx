@@ -24,7 +24,8 @@ cdef int enqueue(Subscribers subscribers, Change change) except -1:
     changes.append(change)
     change.sequence = session.ring.tail
     session.open_pending(-1, 0, <uint32_t>(<size_t>CHANGE_BYTES + change.replies.used), False)
-    session.output_class = CLASS_PUBSUB     # messages may arrive until an UNSUBSCRIBE is applied
+    if any(change.by_kind):
+        session.output_class = CLASS_PUBSUB     # messages arrive until an UNSUBSCRIBE is applied
     return 0
 
 

@@ -185,13 +185,18 @@ cdef bint is_redirected(Session session, const CommandSpec *spec, const char *ra
 
 
 cdef int remember_left(Subscribed own, uint8_t kind, dict names, int64_t time_ns) except -1:
-    """A new subscription must not replay the messages that the old one has delivered."""
+    """A new subscription must not replay the messages that the old one has delivered.
+
+    The names are in order of time. The time under None stands for all that have been forgotten.
+    """
     if own.left is None:
         own.left = {}
-    if len(own.left.setdefault(kind, {})) >= LEFT_MAX:
-        own.left[kind] = {}
-    cdef dict times = own.left[kind]
+    cdef dict times = own.left.setdefault(kind, {})
+    if len(times) >= LEFT_MAX:
+        oldest = list(times)[:len(times) - <Py_ssize_t>LEFT_MAX // 2]
+        times[None] = max([times.pop(name) for name in oldest] + [times.get(None, 0)])
     for name in names:
+        times.pop(name, None)
         times[name] = time_ns
     return 0
 

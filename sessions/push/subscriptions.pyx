@@ -88,8 +88,8 @@ cdef int64_t replay_start(Change change) except? -1:
     for kind, names in enumerate(change.by_kind):
         times = left.get(kind)
         for name, since in names.items():
-            if since and times and name in times:
-                since = max(since, <int64_t>times.pop(name))
+            if since and times:
+                since = max(since, <int64_t>times.get(name, times.get(None, 0)))
                 names[name] = since
             if since and (earliest == 0 or since < earliest):
                 earliest = since

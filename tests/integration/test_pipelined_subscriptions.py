@@ -17,6 +17,9 @@ PIPELINES = {
     "RESET": "HELLO 3; SUBSCRIBE a; PUBLISH a x; RESET; PUBLISH a y; SUBSCRIBE b",
     "HELLO": "HELLO 3; SUBSCRIBE a; PUBLISH a x; UNSUBSCRIBE; HELLO 2; SUBSCRIBE a",
     "EXEC": "HELLO 3; SUBSCRIBE a; MULTI; PUBLISH a x; EXEC; UNSUBSCRIBE a",
+    "PING in an earlier EXEC": "MULTI; SET k 1; PING; EXEC; SUBSCRIBE a",
+    "EXEC of the coordinator": "HELLO 3; SUBSCRIBE a; MULTI; ECHO e; SELECT 0; INCR n; DEL n;"
+    "PUBLISH a x; EXEC; UNSUBSCRIBE a; MULTI; PING; DEL n; PUBLISH a y; EXEC; SUBSCRIBE a",
     "blocking": "SUBSCRIBE a; UNSUBSCRIBE a; BLPOP none 0.01; SUBSCRIBE a",
     "REPLY OFF": "HELLO 3; CLIENT REPLY OFF; SUBSCRIBE a; GET k; CLIENT REPLY ON; UNSUBSCRIBE",
     "long name": f"HELLO 3; SUBSCRIBE {'a' * 100_000}; GET k; SUBSCRIBE {'b' * 200_000}; GET k",
@@ -45,6 +48,31 @@ def transcript(server, pipeline):
 @pytest.mark.parametrize("name", PIPELINES)
 def test_replies_and_messages_come_in_the_order_of_redis(shardis, redis8, name):
     assert transcript(shardis, PIPELINES[name]) == transcript(redis8, PIPELINES[name])
+
+
+def test_an_idle_unsubscribe_does_not_bring_the_output_limit_of_subscribers(shardis):
+    with shardis.client() as client:
+        client.call("SET", "large", bytes(1 << 20))
+        client.call("HELLO", 3)
+        send(client, "GET large;" * 50 + "UNSUBSCRIBE")
+        with shardis.client() as other:
+            until(lambda: b"cmd=unsubscribe" in other.call("CLIENT", "LIST"))
+        assert [len(client.read_reply()) > 1 << 20 for _ in range(51)] == [True] * 50 + [False]
+
+
+@pytest.mark.parametrize("others", [0, 1100])
+def test_resubscribing_replays_no_message_that_was_delivered(shardis, others):
+    """The changes arrive while a script runs, so before it publishes, and are applied after it."""
+    script = "local t=os.clock() while os.clock()<t+0.2 do end redis.call('publish','a','once')"
+    names = " ".join(f"other{number}" for number in range(others)) or "b"
+    changes = ["UNSUBSCRIBE a", f"SUBSCRIBE {names}", f"UNSUBSCRIBE {names}", "SUBSCRIBE c"]
+    changes += ["UNSUBSCRIBE c", "SUBSCRIBE a", "UNSUBSCRIBE a", "SUBSCRIBE a", "ECHO end"]
+    with shardis.client() as publisher, shardis.client(resp=3) as client:
+        client.call("SUBSCRIBE", "a")
+        publisher.send(encode("EVAL", script, 0))
+        send(client, "; GET k; ".join(changes))
+        output = list(iter(client.read_reply, b"$3\r\nend\r\n"))
+    assert sum(b"once" in reply for reply in output) <= 1
 
 
 def test_a_keyspace_event_of_the_same_pipeline_is_heard(shardis):

@@ -42,7 +42,7 @@ from router.worker.dispatch.move_guard cimport (
     guard_command, guard_exec, guard_watch, link_command, move_targets, some_move_is_blocked,
     unlink_command,
 )
-from router.worker.dispatch.multi cimport queue_command, route_exec, route_unwatch, route_watch
+from router.worker.dispatch.multi cimport awaits_coordinator, queue_command, route_exec, route_unwatch, route_watch
 from router.worker.dispatch.receiving cimport receive_replies
 from router.worker.dispatch.rerouting cimport (
     may_follow_script, reroute, runs_in_worker, stops_pipeline,
@@ -376,8 +376,10 @@ cdef class WorkerDispatcher(WorkerState):
         """Whether a change of subscriptions may travel among the client's other commands.
 
         Several shards would execute it at different times: see sessions/push/queued_changes.pxd.
+        It has no keys, so it would also overtake a block that the coordinator is running.
         """
         return (self.single and self.shards[0].up and self.gate is None
+                and not awaits_coordinator(session)
                 and not (is_paced(self, session) and is_window_full(self, session)))
 
     def queue_subscriptions(

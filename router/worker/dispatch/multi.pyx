@@ -317,16 +317,19 @@ cdef bint may_pipeline_watch(WorkerState worker, Session session, int32_t shard)
     It must not overtake a cross-shard request, which reaches the shard outside its client's order:
     an earlier write would count as a change, and an earlier EXEC would end the new watch.
     """
+    return not (ring_count(&session.ring) > RUNS_BEFORE_WATCH_MAX or worker.open_slots is not None
+                or some_are_busy(worker) or must_wait(worker, session, shard)
+                or awaits_coordinator(session))
+
+
+cdef bint awaits_coordinator(Session session) noexcept:
     cdef const Pending *pending
     cdef uint32_t i
-    if (ring_count(&session.ring) > RUNS_BEFORE_WATCH_MAX or worker.open_slots is not None
-            or some_are_busy(worker) or must_wait(worker, session, shard)):
-        return False
     for i in range(ring_count(&session.ring)):
         pending = ring_at(&session.ring, session.ring.head + i)
         if pending.shard < -1 and not pending.done:
-            return False
-    return True
+            return True
+    return False
 
 
 cdef inline bint is_watch_in_flight(WorkerState worker, Session session) except -1:
