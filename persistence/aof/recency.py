@@ -43,6 +43,13 @@ class _Aof:
     key: str
     base: Path | None
     increments: list[Path]
+    base_sequence: int
+
+    @property
+    def is_original(self) -> bool:
+        """Whether its base is the one that a first start creates, and not that of a rewrite."""
+        stamp = read_stamp(self.base) if self.base and self.base.suffix == ".rdb" else None
+        return self.base_sequence <= 1 and not (stamp and stamp.save)
 
     def has_commands_after(self, offset: int) -> bool:
         for path in self.increments:
@@ -63,7 +70,8 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
             base = log / manifest.base.name if manifest.base else None
             digest = fingerprint(base, BASE_SAMPLE_BYTES)[:12] if base else ""
             increments = [log / part.name for part in manifest.increments]
-            yield _Aof(f"{index}:{manifest.base_sequence}.{digest}", base, increments)
+            sequence = manifest.base_sequence
+            yield _Aof(f"{index}:{sequence}.{digest}", base, increments, sequence)
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
@@ -93,6 +101,12 @@ def _recorded_ends(files: list[Path]) -> dict[str, int] | None:
     return ends
 
 
+def _is_outranked(logs: Path, files: list[Path]) -> bool:
+    return (logs / ENDED).is_file() and (logs / ENDED).read_bytes() == fingerprint(
+        files[0]
+    ).encode()
+
+
 def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: str) -> Newer:
     """Determine which has the later data: the AOF in `logs` or the snapshot in `directory`.
 
@@ -108,7 +122,7 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
     files = current_files(directory, name)
     if not files:
         return Newer.AOF
-    if (logs / ENDED).is_file() and (logs / ENDED).read_bytes() == fingerprint(files[0]).encode():
+    if _is_outranked(logs, files):
         return Newer.AOF
     ends = _recorded_ends(files)
     if ends is not None and all(aof.key in ends for aof in aofs):
@@ -133,13 +147,22 @@ def is_outdated(logs: Path, folder: str, file: str, directory: Path, name: str) 
     )
 
 
-def outrank_snapshot(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """Record that the AOF is the current data, if the files would otherwise call it outdated.
+def is_unrelated(logs: Path, folder: str, file: str, directory: Path, name: str) -> bool:
+    """Whether there is a snapshot, the AOF was never rewritten, and neither mentions the other.
 
-    The arguments and errors are those of `which_is_newer`.
+    The arguments are those of `which_is_newer`. Raises LayoutError, ManifestError, OSError.
     """
-    if is_outdated(logs, folder, file, directory, name):
-        replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))
+    files, aofs = current_files(directory, name), list(_aofs(logs, folder, file))
+    if not files or _is_outranked(logs, files) or not all(aof.is_original for aof in aofs):
+        return False
+    stamps = filter(None, map(read_stamp, files))
+    recorded = {word.rpartition(":")[0] for stamp in stamps for word in stamp.aof.split()}
+    return recorded.isdisjoint(aof.key for aof in aofs)
+
+
+def outrank_snapshot(logs: Path, directory: Path, name: str) -> None:
+    """Record that the AOF is newer than the present snapshot. Raises LayoutError, OSError."""
+    replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
@@ -150,4 +173,4 @@ def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -
     """
     with contextlib.suppress(LayoutError, OSError):  # the result then stays Newer.UNKNOWN
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:
-            replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))
+            outrank_snapshot(logs, directory, name)

@@ -151,9 +151,9 @@ def test_a_server_that_cannot_save_is_still_healthy(tmp_path: Path) -> None:
 
 
 def test_doctor_reports_a_snapshot_that_was_not_loaded(tmp_path: Path) -> None:
-    with started(sharded(tmp_path, *LOGGED)):
-        pass
-    (tmp_path / "dump.rdb").write_bytes(b"REDIS0011\x00\x01k\x01v\xff" + bytes(8))
+    with started(server := sharded(tmp_path, *LOGGED)):
+        assert call(server, "SET", "a", 1) == call(server, "SAVE") == OK
+    (tmp_path / "dump.rdb").write_bytes(b"REDIS0011\xff" + bytes(8))
     with started(server := sharded(tmp_path, *LOGGED)):
         assert "not loaded" in as_json(server, "doctor", code=1)["findings"][0]["what"]
         call(server, "SAVE")

@@ -11,7 +11,7 @@ import pytest
 from tests.support.durable import LOGGED, KeptOracle, digest, ours, started
 from tests.support.faulty_disk import FaultyDisk
 from tests.support.patience import until
-from tests.support.replicas import call, info
+from tests.support.replicas import await_info, call, info
 from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
@@ -111,22 +111,34 @@ def test_a_snapshot_taken_beside_an_aof_loads_only_in_another_directory(tmp_path
     with started(ours(data, *LOGGED, shards=shards)) as server:
         assert call(server, "DBSIZE") == b":0\r\n"
         assert info(server, "persistence")["shardis_unloaded_data"] == "rdb"
+    with started(ours(data, *LOGGED, shards=shards)) as server:
+        assert call(server, "DBSIZE") == b":0\r\n"
     with started(ours(other, *LOGGED, shards=shards)) as server:
         assert holds(server, b"saved")
 
 
-def test_a_snapshot_that_is_copied_beside_an_empty_aof_is_kept(tmp_path):
+@SHARDS
+@pytest.mark.parametrize("writer", [KeptOracle, ours])
+def test_a_snapshot_that_is_copied_beside_an_unused_aof_loads(tmp_path, shards, writer):
     (data := tmp_path / "data").mkdir()
-    with started(KeptOracle(tmp_path)) as redis:
-        write(redis, b"redis")
-        assert call(redis, "SAVE") == OK
-    with started(ours(data, *LOGGED)):
-        pass
+    with started(writer(tmp_path, *LOGGED)) as other:
+        write(other, b"copied")
+        assert call(other, "SAVE") == OK
+    with started(ours(data, *LOGGED, shards=shards)) as server:
+        assert call(server, "SAVE") == OK
     shutil.copy(tmp_path / "dump.rdb", data)
-    with started(ours(data, *LOGGED)) as server:
-        assert info(server, "persistence")["shardis_unloaded_data"] == "rdb"
-    (kept,) = data.glob("superseded-*/dump.rdb")
-    assert kept.read_bytes() == (tmp_path / "dump.rdb").read_bytes()
+    with started(ours(data, *LOGGED, shards=shards)) as server:
+        assert holds(server, b"copied")
+
+
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+def test_an_aof_that_begins_after_a_flush_does_not_bring_the_snapshot_back(tmp_path, preamble):
+    save_alone(tmp_path, 1)
+    with started(ours(tmp_path, "--aof-use-rdb-preamble", preamble)) as server:
+        assert call(server, "FLUSHALL") == call(server, "CONFIG", "SET", "appendonly", "yes") == OK
+        await_info(server, "persistence", aof_rewrites=1, aof_rewrite_in_progress=0)
+    with started(ours(tmp_path, *LOGGED)) as server:
+        assert call(server, "DBSIZE") == b":0\r\n"
 
 
 @SHARDS

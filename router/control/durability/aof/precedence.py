@@ -10,13 +10,15 @@ from pathlib import Path
 
 from persistence.aof import skipped
 from persistence.aof.backup import files_of_logs
-from persistence.aof.recency import UNLOGGED, is_outdated
+from persistence.aof.manifest import ManifestError
+from persistence.aof.recency import UNLOGGED, is_outdated, is_unrelated
+from persistence.aof.signpost import is_signpost
 from persistence.directory import Names, has_data
 from persistence.files.group_file import GROUP_FILE
 from persistence.files.layout import MANIFEST
 from persistence.files.save_stamp import read_stamp
 from persistence.files.slot_files import SLOT_MAP
-from persistence.files.snapshot_set import is_restored, shard_files
+from persistence.files.snapshot_set import current_files, is_restored, shard_files
 from persistence.files.unloaded import AOF, RDB, DataFiles
 from persistence.rdb.merging import has_keys
 
@@ -40,29 +42,36 @@ def is_only_data(directory: Path, names: Names) -> bool:
     return not any(words and UNLOGGED not in words for words in ends)
 
 
-def succeeds_aof(root: Path, directory: Path, names: Names) -> bool:
-    """Whether the snapshot in `directory` has the history of the AOF in `root`, and later writes.
+def looks_newer(root: Path, directory: Path, names: Names) -> bool:
+    """Whether the files call the snapshot in `directory` newer than the AOF in `root`.
 
-    It lacks that history if the AOF has been restored, or if the server that saved the snapshot had
-    skipped the AOF at its start. Raises LayoutError, OSError.
+    It is if it was taken after the AOF was turned off, or if it was copied in beside an AOF that
+    has never had data. Raises LayoutError, OSError.
+    """
+    files = root, names.appenddirname, names.appendfilename, directory, names.dbfilename
+    try:
+        return is_outdated(*files) or (
+            is_unrelated(*files)
+            and any(map(has_keys, current_files(directory, names.dbfilename)))
+            and not any(map(has_data, _aof_files(root, names)))
+        )
+    except ManifestError:  # loading the AOF reports it
+        return False
+
+
+def succeeds_aof(root: Path, directory: Path, names: Names) -> bool:
+    """Whether the snapshot in `directory` is to replace the existing AOF in `root`.
+
+    However new it looks, it is not if the AOF has been restored, or if the server that saved the
+    snapshot had skipped the AOF at its start. Raises LayoutError, OSError.
     """
     folder = names.appenddirname
     return (
-        is_outdated(root, folder, names.appendfilename, directory, names.dbfilename)
+        not all(map(is_signpost, _aof_files(root, names)))
+        and looks_newer(root, directory, names)
         and not DataFiles(root, AOF, folder).is_marked()
         and not skipped.find_copy(directory, root, folder)
     )
-
-
-def is_behind_empty_aof(root: Path, directory: Path, names: Names) -> bool:
-    """Whether `directory` has a snapshot with keys from Redis, and the AOF in `root` has no data.
-
-    That is a file that was copied in after a first start. Raises OSError.
-    """
-    plain = directory / names.dbfilename
-    if not plain.is_file() or (stamp := read_stamp(plain)) is None or stamp.save:
-        return False
-    return has_keys(plain) and not any(map(has_data, _aof_files(root, names)))
 
 
 def _aof_files(root: Path, names: Names) -> list[Path]:
