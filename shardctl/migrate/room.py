@@ -15,6 +15,8 @@ from shardctl.migrate.servers import Server
 from shardctl.migrate.settings import COMPRESSION
 
 SAMPLED_KEYS: Final = 1000
+SYNC_BYTES: Final = footprint.PROCESS_BYTES + (16 << 20)
+"""What a syncing replica takes beyond the smallest server: its replicator and its buffers."""
 NOT_DATA: Final = ("used_memory_startup", "mem_clients_normal", "mem_replication_backlog")
 """Redis counts these in used_memory."""
 
@@ -33,7 +35,8 @@ def findings(
     compresses = copied.get(COMPRESSION, own[-1]) == "yes"
     sizes = [_data_bytes(source, compresses=compresses) for source in sources]
     used, cached = sum(sizes), 0
-    if used <= min(room.limit, room.capacity or room.limit):
+    peak_max = used if is_scan else max(room.memory - SYNC_BYTES, 0)
+    if used <= min(room.limit, room.capacity or room.limit, peak_max):
         return
     for source, size in zip(sources, sizes, strict=True):
         cached += int(size * _evictable_share(source, room))
@@ -42,10 +45,10 @@ def findings(
             f"The source has {human(used - cached)} that the target cannot evict, but the "
             f"target's {room.limit_name} leaves {human(room.free)}."
         )
-    elif used > room.memory and not is_scan:
+    elif used > peak_max:
         problem = (
             f"The source has {human(used)}, but the target's memory limit leaves "
-            f"{human(room.memory)}. It evicts nothing during the sync, unlike with --mode scan."
+            f"{human(peak_max)} during a sync, which evicts nothing, unlike --mode scan."
         )
     else:
         if evicted := room.evicted(used - cached, cached):

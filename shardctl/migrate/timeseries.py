@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -14,8 +13,8 @@ COMPARED: Final = (
     *("totalSamples", "firstTimestamp", "lastTimestamp"),
     *("retentionTime", "sourceKey", "labels"),
 )
-VARIANCE_ERROR: Final = 1e-13
-"""The rounding error of a variance, relative to the square of its samples."""
+SPREADS: Final = ("std.", "var.")
+"""These aggregators subtract sums of squares, so a rounding error can exceed their result."""
 SCAN_COUNT: Final = "1000"
 DRIFT: Final = (
     "Most RedisTimeSeries releases replicate TS.INCRBY and TS.DECRBY without the time that they "
@@ -52,24 +51,12 @@ def summaries(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, object
         yield key, ([info[name] for name in COMPARED], sorted(info["rules"]))
 
 
-def rollup_errors(server: Server, keys: Sequence[str]) -> dict[str, float]:
-    """Return the keys that a compaction rule writes, each with its absolute rounding error.
-
-    A variance is a difference of sums of squares, so its error depends on the size of the samples
-    and not on its own. For the other aggregators, the result is 0.
-    """
-    rollups = {key: info["sourceKey"] for key, info in _describe(server, keys) if info["sourceKey"]}
-    errors, parents = dict.fromkeys(rollups, 0.0), sorted({*rollups.values()})
-    latest = dict(zip(parents, server.call_all([("TS.GET", one) for one in parents]), strict=True))
-    for parent, info in _describe(server, parents):
-        sample = latest[parent]
-        size = abs(float(sample[1])) if isinstance(sample, list) and sample else 0.0
-        variance = VARIANCE_ERROR * size * size
-        by_aggregator = {"var": variance, "std": math.sqrt(variance)}
-        for destination, _, aggregator, *_ in info["rules"]:
-            if destination in errors and math.isfinite(variance):
-                errors[destination] = by_aggregator.get(aggregator.lower()[:3], 0.0)
-    return errors
+def rollups(server: Server, keys: Sequence[str]) -> dict[str, str]:
+    """Return the keys that a compaction rule writes, each with its aggregator, or "" if unknown."""
+    parents = {key: info["sourceKey"] for key, info in _describe(server, keys) if info["sourceKey"]}
+    described = _describe(server, sorted({*parents.values()}))
+    aggregators = {rule[0]: rule[2].lower() for _, info in described for rule in info["rules"]}
+    return {key: aggregators.get(key, "") for key in parents}
 
 
 def recreate_rules(sources: Sequence[Server], target: Server) -> LeftOut:

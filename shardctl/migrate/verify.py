@@ -27,9 +27,10 @@ from shardctl.migrate.sync import Link
 from shardctl.migrate.timeseries import (
     DRIFT,
     DRIFT_ADVICE,
+    SPREADS,
     TIME_SERIES,
     may_drift,
-    rollup_errors,
+    rollups,
     summaries,
 )
 from shardctl.migrate.vector_sets import VECTOR_SET, element_batches, is_same_element, read_elements
@@ -83,7 +84,7 @@ class Value:
     length: Any = None
     digest: int | None = field(default=None, compare=False)  # None: too large to read
     numbers: Sequence[float] = field(default=(), compare=False)  # floats; not in the digest
-    error: float = field(default=0.0, compare=False)  # how far each may differ, whatever its size
+    is_unstable: bool = field(default=False, compare=False)  # their rounding error has no bound
 
 
 ABSENT: Final = Value("none", -2, -2)
@@ -193,7 +194,10 @@ class Verifier:
                 (key, one.type)
                 for key, one in theirs.items()
                 if one.type == ours[key].type != "none"
-                and not all(map(_is_whole, (one, ours[key])))
+                and not (
+                    all(map(_is_whole, (one, ours[key])))
+                    and (not one.is_unstable or _has_same_numbers(one, ours[key]))
+                )
             )
             keys = [key for key in keys if not _match(theirs[key], ours[key])]
         # A digest cannot allow for rounding errors, but a comparison of the elements can.
@@ -299,16 +303,22 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
     dumps = {key: ("DUMP", key) for key, size in sizes.items() if (size or 0) <= DUMP_BYTES_MAX}
     decoder = Decoder()
     series = [key for key in dumps if values[key].type == TIME_SERIES]
-    errors = rollup_errors(server, series) if series else {}
+    aggregators = rollups(server, series) if series else {}
     for key, payload in Budget(server).read(dumps, sizes):
         if values[key].type == JSON:
             contents, values[key].numbers = decoder.document(payload)
-        elif key in errors:
+        elif key in aggregators:
             contents, values[key].numbers = decoder.rollup(payload)
-            values[key].error = errors[key]
+            values[key].is_unstable = aggregators[key].startswith(SPREADS) and _may_fuse(server)
         else:
             contents = decoder.contents(payload, 0)
         values[key].digest = hash(repr(contents))
+
+
+def _may_fuse(server: Server) -> bool:
+    """Return whether the server may round a multiplication and an addition only once."""
+    info = server.info("server")
+    return "shardis_version" not in info and "x86_64" not in info.get("os", "")
 
 
 def _set_digest(value: Value, reply: Any) -> None:
@@ -337,6 +347,10 @@ def _is_whole(value: Value) -> bool:
     return value.digest is not None and not is_cut
 
 
+def _has_same_numbers(one: Value, other: Value) -> bool:
+    return are_close(one.numbers, other.numbers, relative=FLOAT_TOLERANCE)
+
+
 def _match(one: Value, other: Value) -> bool:
     """Return whether a key has the same value on both servers.
 
@@ -345,7 +359,6 @@ def _match(one: Value, other: Value) -> bool:
     """
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
     is_same = None in (one.digest, other.digest) or (
-        one.digest == other.digest
-        and are_close(one.numbers, other.numbers, relative=FLOAT_TOLERANCE, absolute=one.error)
+        one.digest == other.digest and (one.is_unstable or _has_same_numbers(one, other))
     )
     return (one == other and is_same) or (is_expiring and "none" in (one.type, other.type))

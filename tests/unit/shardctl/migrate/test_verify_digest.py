@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
-from shardctl.migrate.timeseries import TIME_SERIES, rollup_errors
+from shardctl.migrate import verify
+from shardctl.migrate.timeseries import TIME_SERIES
 from shardctl.migrate.values import Decoder
 from shardctl.migrate.vector_sets import is_same_element, read_elements
-from shardctl.migrate.verify import JSON, Value, _match, _set_digest
+from shardctl.migrate.verify import JSON, Value, Verifier, _match, _set_digest
 from tests.support.datasets import ask
 from tests.support.shard import Shard
 
@@ -65,31 +68,44 @@ def as_text(reply):
     return reply.decode(errors="surrogateescape") if isinstance(reply, bytes) else reply
 
 
-def rollup(aggregator, result):
-    server = Played(
-        "TS.ADD raw 100 1000",
-        f"TS.ADD rollup 10 {result}",
-        f"TS.CREATERULE raw rollup AGGREGATION {aggregator} 10",
-    )
-    (error,) = rollup_errors(server, ["raw", "rollup"]).values()
-    contents, numbers = Decoder().rollup(*server.pipeline([("DUMP", "rollup")]))
-    return Value(TIME_SERIES, -1, -1, digest=hash(repr(contents)), numbers=numbers, error=error)
+class Series(Played):
+    def __init__(self, machine, aggregator, result):
+        rule = f"TS.CREATERULE raw rollup AGGREGATION {aggregator} 10"
+        super().__init__("TS.ADD raw 100 1000", f"TS.ADD rollup 10 {result}", rule)
+        self.machine = machine
+
+    def info(self, section):
+        return {"os": f"Linux 6.1 {self.machine}"}
+
+    def read(self, monkeypatch):
+        def replies(commands, sizes):
+            return zip(commands, self.pipeline(commands.values()), strict=True)
+
+        monkeypatch.setattr(verify, "measure", lambda _, keys: dict.fromkeys(keys, 1))
+        monkeypatch.setattr(verify, "Budget", lambda _: SimpleNamespace(read=replies))
+        values = {"rollup": Value(TIME_SERIES, -1, -1)}
+        verify._read_dumps(self, values)
+        return values["rollup"]
 
 
 @pytest.mark.parametrize(
-    ("aggregator", "one", "other", "is_equal"),
+    ("machine", "aggregator", "one", "other", "outcome"),
     [
-        ("twa", "1286.5285714285712", "1286.528571428571", True),
-        ("twa", "1286.5285714285712", "1286.52857", False),
-        ("avg", "0", "1e-10", False),
-        ("var.p", "0", "1e-10", True),
-        ("var.p", "0", "1e-6", False),
-        ("std.s", "0", "1e-5", True),
-        ("std.s", "0", "1e-3", False),
+        ("aarch64", "twa", "1286.5285714285712", "1286.528571428571", "equal"),
+        ("aarch64", "twa", "1286.5285714285712", "1286.52857", "different"),
+        ("aarch64", "avg", "0", "1e-10", "different"),
+        ("aarch64", "var.p", "2.5", "2.5", "equal"),
+        ("aarch64", "std.s", "0", "1e-5", "partly compared"),
+        ("x86_64", "std.s", "0", "1e-5", "different"),
     ],
 )
-def test_rollups_may_differ_only_by_a_rounding_error(aggregator, one, other, is_equal):
-    assert _match(rollup(aggregator, one), rollup(aggregator, other)) == is_equal
+def test_rollups_may_differ_only_by_rounding(monkeypatch, machine, aggregator, one, other, outcome):
+    verifier, unread = Verifier.__new__(Verifier), {}
+    source, verifier._target = Series(machine, aggregator, one), Series("x86_64", aggregator, other)
+    verifier._link = SimpleNamespace(catch_up=lambda *_: None)
+    verifier._read = lambda server, *_: {"rollup": server.read(monkeypatch)}
+    differing = verifier._differing(source, 0, ["rollup"], unread)
+    assert ("different" if differing else "partly compared" if unread else "equal") == outcome
 
 
 @pytest.mark.parametrize("quantization", ["NOQUANT", "Q8", "BIN"])
