@@ -606,6 +606,9 @@ cdef int strlen_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef size_t EXPANDED_BYTES_MIN = 64 << 10   # GETRANGE leaves shorter strings compressed
+
+
 cdef int getrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef int64_t start, end
     cdef Entry *entry
@@ -626,7 +629,10 @@ cdef int getrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if not part_of(<int64_t>n, &start, &end):
         reply_bulk(out, b"", 0)
         return NATIVE_DONE
-    if <size_t>(end - start + 1) <= n // 2:     # more costs about as much as a GET
+    # Reading most of it, or a short one, costs about as much as a GET. A replica must not outgrow
+    # its primary, which keeps the string compressed.
+    if (<size_t>(end - start + 1) <= n // 2 and n > EXPANDED_BYTES_MIN
+            and not shard.store.replica):
         entry = store_read_part(shard.store, &argv.key, entry)
     data = entry_string(entry, scratch, &n)
     reply_bulk(out, data + start, <size_t>(end - start + 1))

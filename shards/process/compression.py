@@ -14,7 +14,7 @@ from shards.memory.compression import load_library, stored_length, trim_buffers
 
 DIRECTIVE: Final = "compress-strings"
 WRITE_SHARE: Final = 1 / 16
-"""Reads leave this share of maxmemory free, so that they never cause a write to be refused."""
+"""Reads leave this share of maxmemory free, so that writes have room after them."""
 EVICTED_SHARE: Final = 1 / 32
 """In a full cache, a string that is read in parts may displace this share of the shard's keys."""
 LOAD_CHECK_SECONDS: Final = 0.005

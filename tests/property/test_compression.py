@@ -133,7 +133,7 @@ def test_a_string_is_compressed_within_the_bounds_if_it_saves_an_eighth(text, is
         *((line, True) for line in ("GET k", "STRLEN k", "EXPIRE k 9", "RENAME k l", "DUMP k")),
         *((line, True) for line in ("GETRANGE k 0 -1", "SETRANGE k 0 ", "PFCOUNT k", "INCR k")),
         *((line, False) for line in ("APPEND k x", "SETRANGE k 1 x", "SETBIT k 1 1")),
-        *((line, False) for line in ("GETBIT k 1", "GETRANGE k 0 9", "BITCOUNT k", "BITPOS k 1")),
+        *((line, False) for line in ("GETBIT k 1", "BITCOUNT k", "BITPOS k 1")),
         ("BITFIELD_RO k GET u8 0", False),
     ],
 )
@@ -178,3 +178,15 @@ def test_a_lent_string_is_as_it_was_and_arrives_compressed_with_the_directive_of
     assert target.keyspace.read_string(0, b"k") == PAGE * copies
     assert target.keyspace.compressed == stored
     target.keyspace.check()
+
+
+@pytest.mark.parametrize(
+    ("size", "is_replica", "stays"),
+    [(64 << 10, False, True), ((64 << 10) + 1, False, False), (1 << 19, True, True)],
+)
+def test_a_preview_expands_only_a_long_string_on_a_primary(size, is_replica, stays):
+    shard = compressing()
+    call(shard, "SET", "k", b"x" * size)
+    shard.keyspace.replica = is_replica
+    assert call(shard, "GETRANGE", "k", 0, 2) == b"$3\r\nxxx\r\n"
+    assert shard.keyspace.compressed[0] == stays
