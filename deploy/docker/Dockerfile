@@ -37,7 +37,7 @@ RUN for name in shardis redis valkey; do \
         && useradd --system --non-unique --uid 999 --gid 999 --home-dir /data --shell /usr/sbin/nologin $name \
         || exit; \
     done \
-    && install -d -o shardis -g shardis -m 0755 /data
+    && install -d -o shardis -g shardis -m 0755 /data /run/valkey
 # Health checks written for those images call their clients.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends valkey-tools \
@@ -59,6 +59,8 @@ RUN chmod 644 /etc/shardis/shardis.conf \
     && ln -s entrypoint /usr/local/bin/valkey-sentinel \
     && ln -s entrypoint /usr/local/bin/docker-entrypoint.sh \
     && ln -s /usr/bin/valkey-cli /usr/local/bin/redis-cli \
+    && ln -s /usr/bin/valkey-check-aof /usr/local/bin/redis-check-aof \
+    && ln -s /usr/bin/valkey-check-rdb /usr/local/bin/redis-check-rdb \
     && ln -s /usr/bin/valkey-benchmark /usr/local/bin/redis-benchmark
 ENV PATH=/opt/shardis/bin:$PATH SHARDIS_IMAGE_FLAVOR=default
 WORKDIR /data
