@@ -81,7 +81,7 @@ def costs(result: dict[str, Any]) -> Iterator[Row]:
         ]
         if common := waits[0].keys() & waits[1].keys():
             redis, ours = (max(row[event] for event in common) for row in waits)
-            yield Row("Longest wait behind a slow command like KEYS", redis, ours, "{:,.0f} ms")
+            yield Row("Longest wait during KEYS, a save and the like", redis, ours, "{:,.0f} ms")
     redis, ours = (result["memory"][row]["rss_per_key"] for row in (NEWEST, DEFAULT))
     yield Row("Memory per small key", redis, ours, "{:.0f} bytes")
     if part := result.get("cache"):
