@@ -415,7 +415,8 @@ cdef class Reactor(Poller):
         session.driver = self
         session.transport = UNIX if connection.family == _socket.AF_UNIX else "tcp"
         session.fd = connection.detach()
-        self.send_budget.limit(session)
+        if self.send_budget.size:
+            self.send_budget.limit(session)
         if tls is not None:
             session.transport = "tls"
             while len(self.tls_streams) <= session.fd:

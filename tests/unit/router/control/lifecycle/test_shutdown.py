@@ -118,7 +118,13 @@ def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None
     async def scenario() -> None:
         config = {**CONFIG, "appendonly": False}
         shutdown = Shutdown(
-            config, Mock(save_final=save), Mock(), no_replicas(), Mock(), Mock(), None
+            config,
+            Mock(save_final=save),
+            Mock(is_starting=False),
+            no_replicas(),
+            Mock(),
+            Mock(),
+            None,
         )  # type: ignore[arg-type]
         first, second = await asyncio.gather(
             shutdown.begin(["save"]), shutdown.begin(["nosave"]), return_exceptions=True
@@ -134,7 +140,7 @@ def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None
 def test_sigterm_outlasts_the_full_sync_that_its_handover_causes(timeout, exits):
     config = MagicMock(show=lambda name: "default")
     config.__getitem__.side_effect = {**CONFIG, "handover-timeout": timeout}.get
-    rewriter = Mock(has_base=True, is_complete=AsyncMock(return_value=True))
+    rewriter = Mock(has_base=True, is_starting=False, is_complete=AsyncMock(return_value=True))
 
     async def hand_over():
         rewriter.has_base = False
