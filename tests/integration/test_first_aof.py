@@ -119,7 +119,7 @@ def test_a_snapshot_taken_beside_an_aof_loads_only_in_another_directory(tmp_path
 
 @SHARDS
 @pytest.mark.parametrize("writer", [KeptOracle, ours])
-def test_a_snapshot_that_is_copied_beside_an_unused_aof_loads(tmp_path, shards, writer):
+def test_a_snapshot_that_is_copied_beside_an_unused_aof_is_kept(tmp_path, shards, writer):
     (data := tmp_path / "data").mkdir()
     with started(writer(tmp_path, *LOGGED)) as other:
         write(other, b"copied")
@@ -127,6 +127,11 @@ def test_a_snapshot_that_is_copied_beside_an_unused_aof_loads(tmp_path, shards, 
     with started(ours(data, *LOGGED, shards=shards)) as server:
         assert call(server, "SAVE") == OK
     shutil.copy(tmp_path / "dump.rdb", data)
+    with started(ours(data, *LOGGED, shards=shards)) as server:
+        assert info(server, "persistence")["shardis_unloaded_data"] == "rdb"
+        assert call(server, "SAVE") == OK
+    (kept,) = data.glob("superseded-*/dump.rdb")
+    assert shardctl(None, "import", kept, data, "--force").returncode == 0
     with started(ours(data, *LOGGED, shards=shards)) as server:
         assert holds(server, b"copied")
 
@@ -137,8 +142,9 @@ def test_an_aof_that_begins_after_a_flush_does_not_bring_the_snapshot_back(tmp_p
     with started(ours(tmp_path, "--aof-use-rdb-preamble", preamble)) as server:
         assert call(server, "FLUSHALL") == call(server, "CONFIG", "SET", "appendonly", "yes") == OK
         await_info(server, "persistence", aof_rewrites=1, aof_rewrite_in_progress=0)
-    with started(ours(tmp_path, *LOGGED)) as server:
-        assert call(server, "DBSIZE") == b":0\r\n"
+    for shards in 1, 2, 2:
+        with started(ours(tmp_path, *LOGGED, shards=shards)) as server:
+            assert call(server, "DBSIZE") == b":0\r\n"
 
 
 @SHARDS

@@ -23,8 +23,10 @@ from typing import Any, Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout, nesting
+from persistence.aof.manifest import ManifestError
 from persistence.aof.recency import (
     Newer,
+    is_outdated,
     outrank_snapshot,
     record_end,
     which_is_newer,
@@ -270,17 +272,16 @@ class AofLocation:
             logger.info("There is no AOF yet. Loading the snapshot, and creating the AOF from it")
         else:
             logger.warning(
-                "The AOF is empty, or was turned off before the snapshot was taken. Loading the "
-                "snapshot, and creating a new AOF from it. The old AOF is kept in %s",
+                "The AOF was turned off before the snapshot was taken. Loading the snapshot, and "
+                "creating a new AOF from it. The old AOF is kept in %s",
                 keep_copy(directory, self.path, names.appenddirname, superseded.PREFIX),
             )
         return True
 
     def outrank_snapshot(self) -> None:
         """Make later starts prefer the AOF to the present snapshot. Raises LayoutError, OSError."""
-        directory, names = Path(self._config["dir"]), self._names
-        if precedence.looks_newer(self.path, directory, names):
-            outrank_snapshot(self.path, directory, names.dbfilename)
+        if is_outdated(*self._files()):
+            outrank_snapshot(self.path, Path(self._config["dir"]), self._names.dbfilename)
 
     def unmark_snapshot(self) -> None:
         """Forget that the snapshot awaits loading, once a new AOF is being written from it."""
@@ -324,9 +325,11 @@ class AofLocation:
         if self.is_loaded:
             skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
             is_wanted = self._has_only_snapshot(directory)
-            with contextlib.suppress(OSError, layout.LayoutError):  # the AOF loads regardless
+            # The AOF loads regardless, or reports its own damage.
+            with contextlib.suppress(OSError, layout.LayoutError, ManifestError):
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
-                is_wanted |= precedence.looks_newer(self.path, directory, self._names)
+                is_wanted |= is_outdated(*self._files())
+                is_wanted |= precedence.is_behind_empty_aof(self.path, directory, self._names)
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
             newer = which_is_newer(*self._files()) if self._has_logs(self.path) else Newer.SNAPSHOT

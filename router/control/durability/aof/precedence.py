@@ -10,7 +10,6 @@ from pathlib import Path
 
 from persistence.aof import skipped
 from persistence.aof.backup import files_of_logs
-from persistence.aof.manifest import ManifestError
 from persistence.aof.recency import UNLOGGED, is_outdated, is_unrelated
 from persistence.aof.signpost import is_signpost
 from persistence.directory import Names, has_data
@@ -42,35 +41,31 @@ def is_only_data(directory: Path, names: Names) -> bool:
     return not any(words and UNLOGGED not in words for words in ends)
 
 
-def looks_newer(root: Path, directory: Path, names: Names) -> bool:
-    """Whether the files call the snapshot in `directory` newer than the AOF in `root`.
-
-    It is if it was taken after the AOF was turned off, or if it was copied in beside an AOF that
-    has never had data. Raises LayoutError, OSError.
-    """
-    files = root, names.appenddirname, names.appendfilename, directory, names.dbfilename
-    try:
-        return is_outdated(*files) or (
-            is_unrelated(*files)
-            and any(map(has_keys, current_files(directory, names.dbfilename)))
-            and not any(map(has_data, _aof_files(root, names)))
-        )
-    except ManifestError:  # loading the AOF reports it
-        return False
-
-
 def succeeds_aof(root: Path, directory: Path, names: Names) -> bool:
-    """Whether the snapshot in `directory` is to replace the existing AOF in `root`.
+    """Whether the snapshot in `directory` has the history of the AOF in `root`, and later writes.
 
-    However new it looks, it is not if the AOF has been restored, or if the server that saved the
-    snapshot had skipped the AOF at its start. Raises LayoutError, OSError.
+    It lacks that history if the AOF has been restored, or if the server that saved the snapshot had
+    skipped the AOF at its start. Raises LayoutError, OSError.
     """
     folder = names.appenddirname
     return (
         not all(map(is_signpost, _aof_files(root, names)))
-        and looks_newer(root, directory, names)
+        and is_outdated(root, folder, names.appendfilename, directory, names.dbfilename)
         and not DataFiles(root, AOF, folder).is_marked()
         and not skipped.find_copy(directory, root, folder)
+    )
+
+
+def is_behind_empty_aof(root: Path, directory: Path, names: Names) -> bool:
+    """Whether the snapshot has keys, and may have been copied in beside an AOF without data.
+
+    That is no proof, since an AOF can also begin just after all keys were deleted. Raises
+    LayoutError, ManifestError, OSError.
+    """
+    return (
+        is_unrelated(root, names.appenddirname, names.appendfilename, directory, names.dbfilename)
+        and any(map(has_keys, current_files(directory, names.dbfilename)))
+        and not any(map(has_data, _aof_files(root, names)))
     )
 
 
