@@ -147,17 +147,9 @@ def is_outdated(logs: Path, folder: str, file: str, directory: Path, name: str) 
     )
 
 
-def is_unrelated(logs: Path, folder: str, file: str, directory: Path, name: str) -> bool:
-    """Whether there is a snapshot, the AOF was never rewritten, and neither mentions the other.
-
-    The arguments are those of `which_is_newer`. Raises LayoutError, ManifestError, OSError.
-    """
-    files, aofs = current_files(directory, name), list(_aofs(logs, folder, file))
-    if not files or _is_outranked(logs, files) or not all(aof.is_original for aof in aofs):
-        return False
-    stamps = filter(None, map(read_stamp, files))
-    recorded = {word.rpartition(":")[0] for stamp in stamps for word in stamp.aof.split()}
-    return recorded.isdisjoint(aof.key for aof in aofs)
+def is_never_rewritten(logs: Path, folder: str, file: str) -> bool:
+    """Whether each shard's AOF has the base of a first start. Raises ManifestError, OSError."""
+    return all(aof.is_original for aof in _aofs(logs, folder, file))
 
 
 def outrank_snapshot(logs: Path, directory: Path, name: str) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from persistence.aof import skipped
 from persistence.aof.backup import files_of_logs
-from persistence.aof.recency import UNLOGGED, is_outdated, is_unrelated
+from persistence.aof.recency import UNLOGGED, is_never_rewritten, is_outdated
 from persistence.aof.signpost import is_signpost
 from persistence.directory import Names, has_data
 from persistence.files.group_file import GROUP_FILE
@@ -63,7 +63,7 @@ def is_behind_empty_aof(root: Path, directory: Path, names: Names) -> bool:
     LayoutError, ManifestError, OSError.
     """
     return (
-        is_unrelated(root, names.appenddirname, names.appendfilename, directory, names.dbfilename)
+        is_never_rewritten(root, names.appenddirname, names.appendfilename)
         and any(map(has_keys, current_files(directory, names.dbfilename)))
         and not any(map(has_data, _aof_files(root, names)))
     )
