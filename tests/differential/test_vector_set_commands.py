@@ -251,7 +251,8 @@ def test_migrate_allows_a_small_set_only_a_rounding_error(source, update, code):
         ask(client, "VADD", "k", "VALUES", 3, 1, -2, 3, "a", "NOQUANT")
         migrations.migrate(source, ours, "--json")
         ask(client, "VADD", "k", "VALUES", 3, update, -2, 3, "a", "NOQUANT")
-        assert state_of(ours) != state_of(source)
+        stored = ("VEMB", "k", "a", "RAW")
+        assert replicas.call(ours, *stored) != replicas.call(source, *stored)
         migrations.migrate(source, ours, "--yes", code=code)
 
 

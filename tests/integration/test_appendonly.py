@@ -452,12 +452,15 @@ def test_slots_that_moved_without_the_log_lose_nothing_of_it(tmp_path: Path, beg
 
 
 def test_a_start_that_leaves_a_snapshot_unread_says_so(tmp_path: Path) -> None:
-    with started(ours(tmp_path, shards=2)) as server, server.client() as client:
+    with started(ours(tmp_path, *LOGGED, shards=2)) as server, server.client() as client:
         client.call("SET", "k", "v")
         assert client.call("SAVE") == b"+OK\r\n"
-    for is_told in (True, False):  # the second start finds an AOF
-        with started(ours(tmp_path, *LOGGED, shards=2)) as server:
+    for lost in list(tmp_path.rglob("appendonlydir")):
+        shutil.rmtree(lost, ignore_errors=True)
+    for is_told in (True, False):  # the second start finds an AOF with data
+        with started(ours(tmp_path, *LOGGED, shards=2)) as server, server.client() as client:
             assert ("not loaded because appendonly is yes" in server.log()) == is_told
+            client.call("SET", "later", "v")
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import ssl
 import subprocess
 import sys
@@ -238,7 +239,8 @@ def test_an_aof_that_an_imported_snapshot_replaces_is_named(start, tmp_path):
     assert shardctl(server, "export", copy).returncode == 0
     call(server, "SET", "a", 2)
     server.stop()
-    assert shardctl(None, "import", copy, data, "--force").returncode == 0
+    assert shardctl(None, "import", copy, tmp_path / "imported").returncode == 0
+    shutil.copytree(tmp_path / "imported", data, dirs_exist_ok=True)  # the AOF stays beside it
     server = start(f"--appendonly no --dir {data}")
     assert "overwrites the AOF" in findings(server)["unloaded"]
     assert "overwrites it" in server.log()
