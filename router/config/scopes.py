@@ -84,6 +84,11 @@ LOCAL: Final = frozenset(_LOCAL.split())
 
 LOGIN: Final = ("masteruser", "masterauth")
 """The replication credentials. They are shared as a pair, and only if they match an ACL user."""
+EXCLUSIVE: Final = (
+    ("cache-databases", "maxmemory-policy"),
+    ("min-sync-replicas", "replica-read-only"),
+)
+"""Pairs of shared directives of which only one may differ from its default."""
 OVERRIDES: Final = frozenset(
     {*LOGIN, "sentinel-auth-user", "sentinel-auth-pass"}
     | {"min-sync-replicas", "min-replicas-to-write", "min-replicas-max-lag"}

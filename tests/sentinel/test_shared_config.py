@@ -290,3 +290,20 @@ def test_requirepass_does_not_spread_the_rights_in_one_members_file(fleet):
     assert reply.startswith(b"-ERR This user differs on all the other members")
     assert odd.ask("CONFIG GET hz")[1] == "10"
     assert all("-flushall" in str(one.ask("ACL LIST")) for one in others)
+
+
+def test_files_that_switch_to_cache_databases_retire_the_old_policy(fleet):
+    group = Group(fleet, lines=[(*ON, "handover-on-sigterm yes")] * 3)
+    order = settle(group)[::-1]
+    assert order[-1].ask("CONFIG SET maxmemory-policy allkeys-lru") == "OK"
+    group.until(lambda: {x.ask("CONFIG GET maxmemory-policy")[1] for x in order} == {"allkeys-lru"})
+    for one in order:
+        one.process.terminate()
+        one.process.wait(120)
+        one.file.write_text(f"{one.file.read_text()}\ncache-databases allkeys-lru 1\n")
+        restart(group, one)
+        settle(group)
+    group.until(lambda: all(info(one)["shared_config"] == "ok" for one in order))
+    for one in order:
+        assert one.ask("CONFIG GET maxmemory-policy")[1] == "noeviction"
+        assert one.ask("CONFIG GET cache-databases")[1] == "allkeys-lru 1"

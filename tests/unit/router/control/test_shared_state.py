@@ -412,3 +412,31 @@ def test_replacing_a_password_in_all_files_revokes_the_one_that_a_command_set():
     roll(members, FILE.replace(">a1", ">a3"))
     for one in members:
         assert [word for word in ("a1", "a2", "a3") if one.accepts("app", word)] == ["a3"]
+
+
+RIVALS = [
+    (("maxmemory-policy", "allkeys-lru"), ("cache-databases", "allkeys-lru 1")),
+    (("replica-read-only", "no"), ("min-sync-replicas", "1")),
+]
+
+
+@pytest.mark.parametrize(("command", "edit"), [*RIVALS, *(pair[::-1] for pair in RIVALS)])
+def test_an_edit_retires_the_command_that_would_contradict_it(command, edit):
+    members = [Member(name) for name in "abc"]
+    members[0].set(*command)
+    settle(*members)
+    roll(members, f"{FILE}{' '.join(edit)}\n")
+    for one in members:
+        one.restart()
+        assert one.state.setting(edit[0]) == edit[1]
+        assert one.state.setting(command[0]) == DEFAULTS[command[0]]
+        assert not one.state.overrides
+
+
+def test_an_edit_keeps_the_command_that_it_makes_room_for():
+    members = [Member(name, f"{FILE}maxmemory-policy allkeys-lru\n") for name in "abc"]
+    members[0].set("maxmemory-policy", "noeviction")
+    members[0].set("cache-databases", "allkeys-lru 1")
+    settle(*members)
+    roll(members, FILE)
+    assert {one.state.setting("cache-databases") for one in members} == {"allkeys-lru 1"}
