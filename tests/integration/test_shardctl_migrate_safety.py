@@ -150,19 +150,35 @@ def test_a_target_that_cannot_save_is_not_done(source):
 
 
 @pytest.mark.fresh_interpreter
-@pytest.mark.parametrize(("keys", "fits"), [(1000, True), (1500, False)])
-def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, fits):
+@pytest.mark.parametrize(
+    ("keys", "mode", "fits"),
+    [(1000, MODES[0], True), (1270, MODES[0], False), (1500, MODES[1], False)],
+)
+def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, mode, fits):
     run(source, f"DEBUG POPULATE {keys} key 100000")
     with running(*SMALL, *OVERSIZED, shards=1) as target:
-        assert ("will evict about" not in migrate(source, target, "--check")) == fits
+        assert ("will evict about" not in migrate(source, target, mode, "--check")) == fits
+
+
+@pytest.mark.fresh_interpreter
+def test_a_cache_that_does_not_fit_during_the_sync_is_refused(source):
+    run(source, "DEBUG POPULATE 1500 key 100000")
+    with running(*SMALL, *OVERSIZED, shards=1) as target:
+        assert "unlike --mode scan" in migrate(source, target, "--check", code=1)
 
 
 @pytest.mark.fresh_interpreter
 @pytest.mark.parametrize(
-    ("keys", "expiring", "kept"), [(900, 900, 900), (1400, 1400, 1100), (1100, 70, 1100)]
+    ("keys", "expiring", "kept", "mode"),
+    [
+        (900, 900, 900, MODES[0]),
+        (1280, 1280, 1100, MODES[0]),
+        (1400, 1400, 1100, MODES[1]),
+        (1100, 70, 1100, MODES[0]),
+    ],
 )
 def test_a_cache_is_promoted_and_evicts_what_does_not_fit(
-    source, monkeypatch, keys, expiring, kept
+    source, monkeypatch, keys, expiring, kept, mode
 ):
     if kept < keys:
         monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 3)
@@ -171,7 +187,7 @@ def test_a_cache_is_promoted_and_evicts_what_does_not_fit(
         client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(expiring))
     run(source, "CONFIG SET maxmemory 200mb maxmemory-policy volatile-lru")
     with running(*SMALL, shards=1) as target:
-        assert "Done." in migrate(source, target, "--yes", "--copy-config")
+        assert "Done." in migrate(source, target, mode, "--yes", "--copy-config")
         assert int(run(target, "DBSIZE")) >= kept + 3
 
 

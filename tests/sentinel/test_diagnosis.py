@@ -64,7 +64,7 @@ def test_a_busy_group_has_no_finding_until_it_cannot_fail_over(sentinel):
         expect("impossible", "no replica to promote")
         group.sentinel.crash()
         expect("impossible", "does not answer")
-        shown = group_of(parse_info(primary.ask("INFO")))
+        shown = group_of(parse_info(primary.ask("INFO default health")))
         assert shown["readiness"] == "impossible"
         assert [one["state"] for one in shown["sentinels"]] == ["does not answer"]
         primary.crash()
