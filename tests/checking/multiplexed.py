@@ -21,10 +21,6 @@ COMMANDS_MAX = 40
 CONFIRMATIONS = "subscribe", "unsubscribe", "psubscribe", "punsubscribe"
 
 
-class MessageMissing(AssertionError):
-    """Only a kill excuses this, since messages in flight do not survive a crash."""
-
-
 class Conversation:
     """Generates one connection's commands, and checks all that it receives, in that order."""
 
@@ -116,11 +112,9 @@ class Conversation:
             self._confirmed.add(name)
             return
         self._confirmed.discard(name)
-        if any(channel == name for channel, _ in self._due):
-            raise MessageMissing(f"{name} lost a counted message")
+        assert all(channel != name for channel, _ in self._due), f"{name} lost a counted message"
         if name == TICKS:
-            if self._heard_tick < self._due_tick:
-                raise MessageMissing(f"{self._due_tick} was read but not heard")
+            assert self._heard_tick >= self._due_tick, f"{self._due_tick} was read but not heard"
             self._read_tick = None
 
     def _check_count(self, message, is_subscribed, reply):
@@ -176,14 +170,12 @@ def _is_counted(check):
 class Multiplexed:
     """Adds such connections and their ticker to `clients`. An error reply makes one reconnect.
 
-    `counts` has "needless aborts", which only a fault excuses. Increment `kills` just before a
-    process is killed. The connections that are open then may miss a message, and start over.
+    `counts` has "needless aborts", which only a fault excuses.
     """
 
     def __init__(self, clients, random, connections=2):
         self.counts, self._clients, self._random = Counter(), clients, random
         self._ticks, self._names = itertools.count(1), itertools.count()
-        self.kills = 0
         clients.spawn(self._tick)
         for _ in range(connections):
             clients.spawn(self._converse)
@@ -198,11 +190,11 @@ class Multiplexed:
         return not any(reply.startswith(b"-") for reply in replies)
 
     def _converse(self, client):
-        name, kills = f"visitor {next(self._names)}", self.kills
+        name = f"visitor {next(self._names)}"
         conversation = Conversation(self._clients.workload, self._random, name, self.counts)
         client.send(encode("HELLO", 3))
         self._clients.read(client)
-        while self.kills == kills:
+        while True:
             time.sleep(self._clients.pause * self._random.random())
             commands, received = conversation.commands(), []
             client.send(b"".join(encode(*command) for command in commands))
@@ -213,9 +205,5 @@ class Multiplexed:
                 try:
                     conversation.receive(raw)
                 except AssertionError as error:
-                    if isinstance(error, MessageMissing) and self.kills != kills:
-                        self.counts["messages lost in a kill"] += 1
-                        return False
                     error.add_note(f"sent {commands}\nreceived {received}")
                     raise
-        return False

@@ -107,7 +107,6 @@ class Trial(Group):
                 samples += self._sample_replicas(STALL_SECONDS) if "stall" in fault else []
                 if left and not (samples and self._is_exposed(samples[-1])):
                     continue
-                self.multiplexed.kills += fault != "stall"
                 if "crash" in fault or ("kill" in fault and pid == self._primary.pid):
                     self._primary.crash()
                     self._primary.start(wait=False)
