@@ -42,7 +42,9 @@ from router.worker.dispatch.move_guard cimport (
     guard_command, guard_exec, guard_watch, link_command, move_targets, some_move_is_blocked,
     unlink_command,
 )
-from router.worker.dispatch.multi cimport awaits_coordinator, queue_command, route_exec, route_unwatch, route_watch
+from router.worker.dispatch.multi cimport (
+    awaits_coordinator, queue_command, route_exec, route_unwatch, route_watch,
+)
 from router.worker.dispatch.receiving cimport receive_replies
 from router.worker.dispatch.rerouting cimport (
     may_follow_script, reroute, runs_in_worker, stops_pipeline,
