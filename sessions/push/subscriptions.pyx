@@ -154,19 +154,21 @@ cdef int finish_queued(Subscriptions self, Change change, int64_t time_ns) excep
 
 
 cdef int send_change(Subscriptions self, Change change) except -1:
+    """Leaving and rejoining changes no name, but must be confirmed after the counted messages."""
     cdef Entries entries = Entries()
     change.session.subscribed.change = None
-    change.missing = set(self.dispatcher.hearing_shards())
+    change.missing = set()
     entries.add_change(change)
-    if not entries.data.used or not change.missing:
+    if entries.data.used or (not change.joins and any(change.session.subscribed.by_kind)):
+        change.missing.update(self.dispatcher.hearing_shards())
+        number_change(self, change)
+        entries.send(self.dispatcher, list(change.missing), change.number,
+                     replay_start(change) if change.joins else 0)
+        for shard in range(self.order.shards if self.order.waiting else 0):
+            if shard not in change.missing and self.order.confirm_last(shard, change.number):
+                change.missing.add(shard)
+    if not change.missing:
         self.dispatcher.host.loop.call_soon(self._finish_later, change)
-        return 0
-    number_change(self, change)
-    entries.send(self.dispatcher, list(change.missing), change.number,
-                 replay_start(change) if change.joins else 0)
-    for shard in range(self.order.shards if self.order.waiting else 0):
-        if shard not in change.missing and self.order.confirm_last(shard, change.number):
-            change.missing.add(shard)
     return 0
 
 

@@ -15,6 +15,7 @@ from tests.sim.sharers import each_seed, live, trouble
 from tests.sim.test_bundles import CALM, A, B, C, assert_noticed, skip_rule
 from tests.sim.test_publication_order import Client, settle, subscribers
 from tests.sim.world import World
+from tests.support.resp_client import encode, parse
 
 ROUGH = replace(CALM, stops=12, worker_deaths=1)
 
@@ -182,3 +183,29 @@ def test_an_answered_transaction_is_heard_first_although_its_shards_never_releas
         assert [one.heard for one in listeners] == [[1, 2]] * len(listeners)
 
     each_seed(8, publish)
+
+
+@pytest.mark.parametrize("verb", ["", "p", "s"])
+@pytest.mark.parametrize("rejoins", [False, True], ids=["leaves", "leaves and rejoins"])
+def test_an_unsubscribe_is_confirmed_after_a_counted_message_that_waits(verb, rejoins):
+    world = Logged(0)
+    client = Client(world.workers[0], 200)
+    client.flush_session = lambda session: client.replies.extend(replies(session.take_output()))
+    client.send("HELLO", 3)
+    client.send("SUBSCRIBE", "news")
+    client.send(f"{verb}subscribe", C)
+    settle(world)
+    world.shards[1].stop(world.clock.now_us + 200_000)
+    Script(world, [[*block(1), ("PING",)]])
+    world.run_for(50_000)
+    client.replies.clear()
+    client.send("SPUBLISH" if verb == "s" else "PUBLISH", C, 2)
+    world.run_for(50_000)
+    assert client.replies == [b":1\r\n"]
+    changes = ["unsubscribe", "subscribe"][: 1 + rejoins]
+    client.session.push(b"".join(encode(verb + change, C) for change in changes))
+    client.worker.wake()
+    live(world, world.scripts)
+    settle(world)
+    kinds = [parse(push).value[0].value.decode() for push in client.replies[1:]]
+    assert kinds == ["message", *(verb + kind for kind in ("message", *changes))]
