@@ -151,12 +151,16 @@ def test_a_target_that_cannot_save_is_not_done(source):
 
 @pytest.mark.fresh_interpreter
 @pytest.mark.parametrize(
-    ("keys", "mode", "fits"),
-    [(1000, MODES[0], True), (1270, MODES[0], False), (1500, MODES[1], False)],
+    ("keys", "maxmemory", "mode", "fits"),
+    [
+        (1000, "200mb", MODES[0], True),
+        (1000, "100mb", MODES[0], False),
+        (1500, "200mb", MODES[1], False),
+    ],
 )
-def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, mode, fits):
+def test_a_cache_that_would_shrink_on_the_target_is_a_risk(source, keys, maxmemory, mode, fits):
     run(source, f"DEBUG POPULATE {keys} key 100000")
-    with running(*SMALL, *OVERSIZED, shards=1) as target:
+    with running(*SMALL, *OVERSIZED, "--maxmemory", maxmemory, shards=1) as target:
         assert ("will evict about" not in migrate(source, target, mode, "--check")) == fits
 
 
