@@ -6,6 +6,7 @@ Payloads that are deterministic must also be equal byte for byte.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -134,7 +135,6 @@ def test_options_and_their_mistakes(clients: tuple[RespClient, RespClient]) -> N
         ("RESTORE", "new", 0, good, "FREQ", 1, "IDLETIME", 1),
         ("RESTORE", "new", 0, good, "IDLETIME", 1, "FREQ", 1),
         ("RESTORE", "new", 0, good, "idletime", 1000),
-        ("OBJECT", "IDLETIME", "new"),
         ("RESTORE", "new", 4000000000000, good, "replace", "absttl"),
         ("EXPIRETIME", "new"),
         ("RESTORE", "new", 1, good, "ABSTTL", "REPLACE"),
@@ -146,3 +146,14 @@ def test_options_and_their_mistakes(clients: tuple[RespClient, RespClient]) -> N
     ]
     for call in calls:
         assert ours.call(*call) == oracle.call(*call), call
+
+
+def test_restore_sets_the_idle_time(clients: tuple[RespClient, RespClient]) -> None:
+    """Each server's clock ticks once a second, and may do so between the two commands."""
+    payload = dump(clients[1], "text")
+    for client in clients:
+        began = time.monotonic()
+        assert client.call("RESTORE", "idle", 0, payload, "IDLETIME", 1000) == b"+OK\r\n"
+        idle = int(client.call("OBJECT", "IDLETIME", "idle")[1:])
+        assert 1000 <= idle <= 1001 + time.monotonic() - began
+        client.call("DEL", "idle")
