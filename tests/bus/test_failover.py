@@ -18,6 +18,8 @@ from tests.bus.fleet import CALM_MS, OURS, Fleet, Member, node_port
 from tests.support import certificates, processes
 from tests.support.resp_client import RespClient
 
+pytestmark = pytest.mark.extended
+
 KEYS = [f"key:{number}" for number in range(30)]
 
 

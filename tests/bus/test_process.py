@@ -13,6 +13,8 @@ import pytest
 from tests.bus.fleet import OURS, Fleet, Member
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.extended
+
 REFUSED = """
 MEET 127.0.0.1 x; MEET 127.0.0.1 1 x; MEET 127.0.0.1 60000; MEET 1.2.3 1; MEET a 1 2 3
 FORGET x; FORGET {me}; REPLICATE x; REPLICATE {me}; REPLICATE {peer}; REPLICAS x

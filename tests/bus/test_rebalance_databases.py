@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.bus.fleet import Fleet, Member
 from tests.support.shardctl import shardctl
 from tests.support.slots import slot
+
+pytestmark = pytest.mark.extended
 
 KEYS = [key for number in range(40_000) if slot(key := b"k%d" % number) < 8]
 

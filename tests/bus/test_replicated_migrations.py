@@ -9,6 +9,8 @@ import pytest
 from tests.bus.fleet import OURS, Fleet, Member
 from tests.bus.test_failover import replicate
 
+pytestmark = pytest.mark.extended
+
 SLOT_OF_B, SLOT_OF_C, SLOT_OF_A = 3300, 7365, 15495
 
 

@@ -11,6 +11,8 @@ from protocol.errors import CommandError
 from tests.bus.checked import TIMEOUT_MS, CheckedWorld
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 FAULTS = ("partition", "heal", "crash", "restart", "weather", "sickness", "disk", "failover")
 
 

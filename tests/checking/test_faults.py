@@ -14,7 +14,7 @@ import pytest
 from tests.checking.clients import COMMIT_PATHS
 from tests.checking.trials import FAULTS, PROCESSES, TOPOLOGIES, TRAFFIC, trial
 
-pytestmark = [pytest.mark.distributed, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.distributed, pytest.mark.safety, pytest.mark.timeout(900)]
 SECONDS = float(os.environ.get("SHARDIS_CHECKING_SECONDS", "1800"))
 STEPS_PER_TRIAL = 8
 

@@ -22,7 +22,7 @@ from tests.support.patience import until
 from tests.support.replicas import await_sync, full_syncs
 from tests.support.soak import scaled
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 ROOM_BYTES = 120 << 20
 VALUE = bytes(20_000)
 # The keyless script publishes before its first write. As in Redis, -OOM does not undo that.

@@ -12,6 +12,8 @@ from tests.checking.multiplexed import Multiplexed
 from tests.support.patience import until
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 PROGRESS = {"changes": 500, "ticks": 20, "own messages": 40, "aborts": 10, "commits": 40}
 
 

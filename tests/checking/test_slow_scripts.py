@@ -7,6 +7,8 @@ import pytest
 from tests.checking.clients import COMMIT_PATHS, SUBSCRIBERS, Clients
 from tests.support.patience import until
 
+pytestmark = pytest.mark.long
+
 SCRIPTS = 6
 ONE_SHARD = "one shard's messages"
 

@@ -19,6 +19,8 @@ from tests.differential.conftest import is_72
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, Oracle, Shardis
 
+pytestmark = pytest.mark.extended
+
 TABLE = full_table()
 CATALOG = Catalog(TABLE)
 COMMANDS_EACH = 100

@@ -8,6 +8,8 @@ from tests.integration.test_waiting import CLUSTER, port_of
 from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration
 
+pytestmark = pytest.mark.long
+
 WEAK = "on", "nopass", "resetkeys", "~*a", "resetchannels", "+@all", "-incr"
 STRONG = "on", "nopass", "allkeys", "allchannels", "+@all"
 CHANGES = {

@@ -23,6 +23,8 @@ from tests.support.resp_client import RespClient, encode, parse
 from tests.support.servers import Configuration, Oracle, Server, Shardis
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 PAUSE, UNPAUSE = "CLIENT PAUSE 600000 WRITE", "CLIENT UNPAUSE"
 DEMOTE, PROMOTE = "REPLICAOF 127.0.0.1 {silent}", "REPLICAOF NO ONE"
 FENCE, UNFENCE = "CONFIG SET min-replicas-to-write 9", "CONFIG SET min-replicas-to-write 0"
@@ -183,11 +185,13 @@ def compare(sides: tuple[Side, Side], lines: list[str], **state: bool) -> None:
         assert sides[0].observe(lines, **state) == expected.result(), lines
 
 
+@pytest.mark.extended
 def test_every_pair_with_paused_writers(sides: tuple[Side, Side]) -> None:
     for pair in product([PAUSE, *COMMANDS], repeat=2):
         compare(sides, list(pair), paused=True)
 
 
+@pytest.mark.extended
 def test_every_pair_among_data_commands(sides: tuple[Side, Side]) -> None:
     """Run every pair of admin commands, mixed with reads and writes, on shardis and on Redis.
 

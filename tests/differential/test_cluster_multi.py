@@ -13,6 +13,8 @@ import pytest
 from tests.support.resp_client import RespClient
 from tests.support.servers import ClusterOracle, Configuration, ServerPool
 
+pytestmark = pytest.mark.long
+
 Script = Sequence[tuple[int, str]]
 CLUSTER = ("--cluster-enabled", "yes")
 

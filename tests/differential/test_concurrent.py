@@ -23,6 +23,8 @@ from tests.differential.interleavings import THEMES, program
 from tests.support.servers import Configuration, Oracle, ServerPool, Shardis
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.extended
+
 PROGRAMS = int(os.environ.get("SHARDIS_PROGRAMS", scaled(1, 4)))
 STEPS = int(os.environ.get("SHARDIS_PROGRAM_STEPS", "80"))
 SOAK_PROGRAMS = int(os.environ.get("SHARDIS_SOAK_PROGRAMS", "200"))

@@ -22,6 +22,8 @@ from tests.differential.conftest import is_72
 from tests.support.resp_client import RespClient, bulk, parse
 from tests.support.servers import ROOT, Oracle, Shardis, uses_stand_in
 
+pytestmark = pytest.mark.long
+
 SECONDS_MAX = 20
 OURS = {directive.name for directive in (*OWN, *NEWER)}
 ALONE = {

@@ -16,6 +16,8 @@ import pytest
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, Oracle, Server, ServerPool
 
+pytestmark = pytest.mark.long
+
 ADDRESS = re.compile(rb"@0x[0-9a-f]+")
 SCRIPT = """local sum, list = 0, {1, 'two', {x = true}}
 local function add(n)

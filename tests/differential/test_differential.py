@@ -97,6 +97,7 @@ def test_replies_equal_those_of_redis(
         run_case(machine, f"{SEED}:{configuration}:{resp}:{number}", resp)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("configuration", ACCOUNTED, ids=str)
 def test_lookups_expired_keys_and_sizes_equal_those_of_redis(
     configuration: Configuration, machine_for: Callable[..., Machine]

@@ -24,6 +24,8 @@ from tests.support.envelopes import RUN_MULTI, read_replies, requests
 from tests.support.servers import Oracle
 from tests.support.shard import TABLE, new_executor, run
 
+pytestmark = pytest.mark.long
+
 COMMANDS = int(os.environ.get("SHARDIS_EFFECTS_COMMANDS", "400"))
 # Commands that do not act on keys, or that need state which only workers and the router have.
 LEFT_OUT = {

@@ -25,6 +25,8 @@ from tests.support.handlers import Handlers
 from tests.support.patience import until
 from tests.support.servers import free_port, oracle_binary
 
+pytestmark = pytest.mark.long
+
 BULK_BYTES_MAX = 1024 * 1024  # the smallest proto-max-bulk-len that Redis accepts
 BATCH = 50
 COMMANDS = 1500

@@ -18,6 +18,8 @@ from tests.support.patience import until
 from tests.support.servers import Configuration, ServerPool, Shardis
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("number", range(scaled(2, 40)))
 def test_shrunk_thresholds_change_no_reply(number, oracle, monkeypatch):

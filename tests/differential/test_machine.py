@@ -32,6 +32,8 @@ from tests.support.resp_client import ReplySplitter, parse
 from tests.support.servers import Configuration, Oracle, ServerPool
 from tests.support.slots import SLOTS
 
+pytestmark = pytest.mark.extended
+
 REPLIES = [
     b"+OK\r\n",
     b"-ERR no\r\n",

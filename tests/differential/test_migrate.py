@@ -24,6 +24,8 @@ from tests.support.servers import (
     free_port,
 )
 
+pytestmark = pytest.mark.long
+
 CLUSTER = ("--cluster-enabled", "yes")
 TO = "MIGRATE 127.0.0.1 {port}"
 SCRIPTS: dict[str, Sequence[str]] = {

@@ -19,6 +19,8 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient
 from tests.support.servers import ClusterOracle, Configuration, Oracle, Server, ServerPool, Shardis
 
+pytestmark = pytest.mark.long
+
 Script = Sequence[tuple[int, str | tuple[bytes | str, ...]]]
 HEAD = re.compile(rb"^\+(\d+\.\d{6}) \[(\d+) ([^]]*\]?:?[^]]*)\] ")
 END = b"the end"

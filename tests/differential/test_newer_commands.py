@@ -16,6 +16,8 @@ from tests.support.resp_client import parse
 from tests.support.servers import Configuration, Oracle, Server, ServerPool
 from tests.support.shard import Shard
 
+pytestmark = pytest.mark.long
+
 Family = Callable[[Random], Call]
 OPTIONS = (
     *("--appendonly", "yes", "--notify-keyspace-events", "KA"),

@@ -18,6 +18,8 @@ from sessions.acl.renames import renames_of
 from tests.support.datasets import ask
 from tests.support.servers import ROOT, Oracle, Shardis, oracle_binary
 
+pytestmark = pytest.mark.long
+
 TABLE = full_table()
 
 

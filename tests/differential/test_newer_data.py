@@ -17,7 +17,7 @@ from tests.support.datasets import DATABASES, ask, contents, fill
 from tests.support.patience import until
 from tests.support.servers import Configuration, Oracle, ServerError, Shardis, free_ports
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 AOF = ("--appendonly", "yes")
 RELEASES = pytest.mark.parametrize("release", ["redis8", "valkey9"])

@@ -27,7 +27,7 @@ from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, Server, ServerPool
 from tests.support.slots import slot
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 __all__ = ["oracles"]
 
 TAG = next(f"{{t{number}}}" for number in range(1000) if slot(b"t%d" % number) < 5461)

@@ -17,6 +17,8 @@ from tests.support.replicas import await_sync, call, follow, restart, running
 from tests.support.resp_client import parse
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 SMALL = (
     "guess-window=7,guess-warm-up=1,script-undeclared-keys=9,pipeline-transfers=2,"
     "pipeline-bytes=300,call-log-bytes=40000,guessed-call-bytes=4000"

@@ -18,6 +18,8 @@ import pytest
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration, Oracle, ServerPool
 
+pytestmark = pytest.mark.long
+
 VALUES = 300  # inputs per expression and seed
 SCRIPT = """
 local function show(value)

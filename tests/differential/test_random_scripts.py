@@ -15,6 +15,8 @@ import pytest
 
 from tests.support.servers import Configuration, Oracle, ServerPool
 
+pytestmark = pytest.mark.long
+
 KEYS = ("a", "b", "c")
 NUMBERS = ("0", "1", "2", "3", "-1", "7", "1.5", "1e3", "-0.25", "2^31", "2^53", "10")
 STRINGS = ("''", "'a'", "'b1'", "'10'", "' 7 '", "'x,y,z'", "'-3'", "'0x10'", "'\\0\\1'", "'é'")

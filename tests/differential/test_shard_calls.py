@@ -16,6 +16,8 @@ from tests.support.resp_client import parse
 from tests.support.shard import Shard
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 COMMANDS = scaled(3_000, 6_000)
 KEYS = ["a", "b", "c", "d", "e"]
 NUMBERS = [*map(str, range(-4, 8)), "x", "", "100", "01", "9223372036854775807"]

@@ -13,7 +13,7 @@ from tests.support.patience import until
 from tests.support.resp_client import encode
 from tests.support.servers import Oracle, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 IDLE_AND_DELIVERIES = re.compile(rb":\d+\r\n(:\d+\r\n)")
 HOUR = 3_600_000

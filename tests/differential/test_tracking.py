@@ -19,6 +19,8 @@ from tests.support.patience import until
 from tests.support.servers import ClusterOracle, Configuration, Oracle, Server, ServerPool, Shardis
 from tests.support.slots import SLOTS, slot
 
+pytestmark = pytest.mark.long
+
 Script = Sequence[tuple[int, str]]
 
 

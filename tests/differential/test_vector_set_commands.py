@@ -16,7 +16,7 @@ from tests.support.servers import Oracle
 from tests.support.shard import TABLE, Shard
 from tests.support.vector_sets import ATTRIBUTES, blob, execute, expression, gaussian, plain, query
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 COMMANDS = int(os.environ.get("SHARDIS_VECTOR_SET_COMMANDS", "3000"))
 SETS = {  # the dimension, and VADD's args before and after the vector

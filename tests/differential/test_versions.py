@@ -13,6 +13,8 @@ from tests.support.replicas import await_sync, call, follow
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration, Oracle
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(params=["7.2", "default"])
 def servers(request, server_pool):

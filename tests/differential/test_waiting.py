@@ -17,6 +17,8 @@ from tests.support.servers import Configuration, Oracle, ServerPool
 from tests.support.soak import scaled
 from tests.support.waiting import Replies, Story, tell
 
+pytestmark = pytest.mark.long
+
 Teller = Callable[[Story, int], Replies]
 CLIENTS = 5
 STEPS = 14

@@ -10,6 +10,8 @@ from tests.support.modules import module_list
 from tests.support.resp_client import RespClient
 from tests.support.servers import Oracle
 
+pytestmark = pytest.mark.long
+
 CALLS = (
     *(
         "MODULE LIST x",

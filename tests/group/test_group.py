@@ -33,6 +33,7 @@ def schedule(seed):
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("step", ["crash_all", "slow_script"])
 def test_a_group_survives(tmp_path, step):
@@ -40,12 +41,14 @@ def test_a_group_survives(tmp_path, step):
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 @pytest.mark.timeout(600)
 def test_min_sync_replicas_keeps_plain_writes(tmp_path):
     run(tmp_path, 0, ["forced_failover", "lose_primary_machine"], megabytes=4, is_sync=True)
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seed", SEEDS)

@@ -15,6 +15,8 @@ from tests.support.certificates import HAS_OPENSSL
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, Shardis
 
+pytestmark = pytest.mark.long
+
 CLUSTER = ("--cluster-enabled", "yes")
 TABLE = full_table()
 AT_ONCE = ("MULTI", "EXEC", "DISCARD", "WATCH")

@@ -9,7 +9,7 @@ from router.common.system import ADDRESS_SPACE_MIN
 from tests.support.datasets import ask
 from tests.support.servers import ROOT, Configuration, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 
 def limited(command, size):

@@ -15,7 +15,7 @@ from tests.support.resp_client import encode
 from tests.support.servers import ServerError
 from tests.support.shardctl import shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 CROSS_KEY = """
     RPUSH l 1 2 3 4; MSET w_1 4 w_2 3 w_3 2 w_4 1; HSET h_1 f a; HSET h_3 f c
     SORT l BY w_* STORE sorted; SORT l BY w_* GET h_*->f GET # STORE fetched

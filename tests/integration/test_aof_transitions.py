@@ -13,7 +13,7 @@ from tests.support.patience import until
 from tests.support.replicas import OK, await_info, call, follow, running
 from tests.support.resp_client import bulk, encode
 
-pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
+pytestmark = [pytest.mark.distributed, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 B, A = range(2)  # the shards of the keys b and a
 SLOTS_AROUND_B = "3000-3500"
 ALWAYS = "--appendfsync", "always"

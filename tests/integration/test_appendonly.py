@@ -23,6 +23,8 @@ from tests.support.resp_client import RespClient, encode
 from tests.support.servers import ServerError, Shardis, oracle_predates
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.long
+
 OLD = oracle_predates(7, 2)
 # Redis 7.0 cannot read the RDB files of 7.2, even empty ones.
 READABLE = (*LOGGED, "--aof-use-rdb-preamble", "no" if OLD else "yes")
@@ -52,6 +54,7 @@ def files(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in sorted(directory.iterdir())}
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize(("policy", "shards"), [("always", 1), ("everysec", 3), ("no", 3)])
 def test_what_was_answered_is_there_after_a_kill(tmp_path: Path, policy: str, shards: int) -> None:
     options = (*LOGGED, "--appendfsync", policy)

@@ -19,7 +19,7 @@ from tests.support.patience import until
 from tests.support.replicas import call
 from tests.support.servers import free_port
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 
 
 @pytest.fixture

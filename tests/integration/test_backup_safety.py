@@ -34,7 +34,7 @@ from tests.support.durable import ours, started
 from tests.support.patience import until
 from tests.support.replicas import await_info, await_sync, call, follow, full_syncs, info
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 QUICK = ("--repl-diskless-sync-delay", "0")
 
 

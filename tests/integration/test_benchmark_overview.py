@@ -31,6 +31,8 @@ from scripts import oracles
 from tests.support.resp_client import RespClient
 from tests.unit.bench.test_scaling import SWEPT
 
+pytestmark = pytest.mark.extended
+
 OPTIONS = Options(
     rounds=3,
     seconds=0.01,

@@ -19,6 +19,8 @@ from bench.macro.servers import Variant, shardis
 from tests.integration.test_benchmark_overview import OPTIONS
 from tests.meta.sources import ROOT
 
+pytestmark = pytest.mark.extended
+
 ROW = shardis(1, 2)
 
 

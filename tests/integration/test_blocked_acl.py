@@ -10,6 +10,8 @@ from tests.support.patience import until
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration, Server, Shardis
 
+pytestmark = pytest.mark.long
+
 PUSH, ADD, APPEND = "RPUSH a element", "ZADD a 1 element", "XADD a 1-1 field element"
 WAKERS = {
     "BLPOP a OTHER 0": PUSH,

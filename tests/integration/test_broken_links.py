@@ -15,7 +15,7 @@ from tests.support.patience import attempts
 from tests.support.servers import Configuration, Shardis
 from tests.support.slots import slot
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 PROGRAM = """
 import sys

@@ -6,12 +6,16 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from protocol.slots import SLOTS
 from tests.support.diagnosis import findings
 from tests.support.patience import until
 from tests.support.replicas import call
 from tests.support.shapes import reshape, restart, shape_of
 from tests.support.shardctl import as_json, shardctl
+
+pytestmark = pytest.mark.long
 
 KEYS = 3000
 KNOBS = "shape-tick-ms=200,shape-saturated-percent=1,shape-light-percent=1"

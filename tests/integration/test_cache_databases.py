@@ -11,6 +11,8 @@ from tests.support.replicas import await_sync, follow, info, restart
 from tests.support.servers import ROOT, Configuration, free_port
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.long
+
 MB = 1 << 20
 OK, VALUE = b"+OK\r\n", bytes(4000)
 CACHE = "--maxmemory", "20mb", "--cache-databases", "allkeys-density 1"

@@ -11,6 +11,8 @@ from tests.support.patience import until
 from tests.support.replicas import info
 from tests.support.resp_client import encode
 
+pytestmark = pytest.mark.long
+
 OK = b"+OK\r\n"
 # On both sides of the thresholds for direct writes, blobs, lent requests and bulk replies.
 SIZES = (

@@ -31,7 +31,7 @@ from tests.support.patience import until
 from tests.support.replicas import call, info
 from tests.support.resp_client import RespClient, bulk, encode
 
-pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
 
 BLOCK = encode("MULTI") + encode("SET", "key", NOISE[:10_000]) * 100 + encode("EXEC")
 

@@ -35,7 +35,7 @@ LIMITED = ("--memory-limit", str(LIMIT_BYTES))
 CLUSTER = ("--cluster-enabled", "yes")
 HAS_ASAN = "asan" in os.environ.get("LD_PRELOAD", "")
 
-pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
 without_asan = pytest.mark.skipif(HAS_ASAN, reason="sanitizers take their own time and memory")
 
 Start = Callable[..., Shardis]
@@ -130,6 +130,7 @@ def test_a_large_block_is_freed_as_it_runs(own_server: Start, aof: str, copies: 
         assert client.pipeline(("GET", key) for key in values) == [*map(bulk, values.values())]
 
 
+@pytest.mark.sample(place="one shard")
 @without_asan
 @pytest.mark.parametrize("place", ["one shard", "tls", "three shards", "mget", "shard port"])
 def test_a_long_pipeline_waits_for_its_slow_reader(own_server: Start, place: str) -> None:

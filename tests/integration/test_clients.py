@@ -129,6 +129,7 @@ def test_redis_cli_scans(shardis: Shardis) -> None:
     assert len(found) == len(set(found)) == 3000
 
 
+@pytest.mark.long
 @needs_benchmark
 @pytest.mark.parametrize("pipeline", ["1", "16"])
 def test_redis_benchmark_runs_through(pipeline: str, shardis: Shardis) -> None:

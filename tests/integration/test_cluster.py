@@ -28,7 +28,7 @@ CLI = shutil.which("redis-cli")
 BENCHMARK = shutil.which("redis-benchmark")
 needs_cli = pytest.mark.skipif(CLI is None, reason="no redis-cli in PATH")
 needs_benchmark = pytest.mark.skipif(BENCHMARK is None, reason="no redis-benchmark in PATH")
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 Start = Callable[..., Shardis]
 SHARDS = 3
 CLUSTER = Configuration(shards=SHARDS, extra=("--cluster-enabled", "yes"))
@@ -63,6 +63,7 @@ def cli(port: int, *args: str) -> str:
     return done.stdout
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("seed", ["endpoint", "shard"])
 def test_redis_py_cluster_works_beside_plain_redis_py(cluster: Shardis, seed: str) -> None:
     port = cluster.port if seed == "endpoint" else cluster.port + 2
@@ -93,6 +94,7 @@ def test_redis_py_cluster_works_beside_plain_redis_py(cluster: Shardis, seed: st
         plain.close()
 
 
+@pytest.mark.sample
 def test_redis_py_asyncio_cluster_works(cluster: Shardis) -> None:
     async def run() -> None:
         async with redis_asyncio.RedisCluster(host="127.0.0.1", port=cluster.port + 1) as client:

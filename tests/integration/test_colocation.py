@@ -17,6 +17,8 @@ from tests.support.resp_client import encode
 from tests.support.servers import Configuration, Shardis
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.extended
+
 
 def test_the_small_key_moves_to_the_large_one(own_server):
     server = own_server(shards=2, workers=1, extra=("--auto-unite", "yes"))

@@ -20,6 +20,8 @@ from tests.support.resp_client import bulk, encode, integer
 from tests.support.shardctl import as_json, shardctl
 from tests.support.slots import slot
 
+pytestmark = pytest.mark.long
+
 MB = 1 << 20
 OK = b"+OK\r\n"
 ON = "--compress-strings", "yes"
@@ -67,6 +69,7 @@ def rewrite(server):
     assert info(server, "persistence")["aof_last_bgrewrite_status"] == "ok"
 
 
+@pytest.mark.sample
 def test_info_shows_the_stored_and_the_plain_size(own_server):
     server = own_server()
     call(server, "SET", "before", page(1))

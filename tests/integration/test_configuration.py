@@ -114,6 +114,7 @@ KEPT = frozenset({"port", "tls-port", "requirepass", "timeout", "maxclients"})
 """Directives that the test skips, because changing them could lock out its client."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("tls", [False, True])
 def test_a_wrong_value_of_any_directive_is_an_answer_and_no_traceback(tls: bool) -> None:
     """CONFIG SET accepts an odd value or replies with an error, but never logs a traceback.

@@ -21,7 +21,7 @@ from tests.support.servers import free_port
 from tests.support.shardctl import as_json
 
 PONG = b"+PONG\r\n"
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 
 class Pool:

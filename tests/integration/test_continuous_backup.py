@@ -21,7 +21,7 @@ from tests.support.replicas import await_info, await_sync, call, follow, full_sy
 from tests.support.servers import ROOT, free_port
 from tests.support.shardctl import command
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 OK = b"+OK\r\n"
 LIBRARY = "#!lua name=kept\nredis.register_function('one', function() return 1 end)"
 

@@ -18,7 +18,7 @@ from tests.support.patience import until
 from tests.support.processes import stopped
 from tests.support.resp_client import encode, parse
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 STEPS = 60
 SLACK = 0.1  # per step, for INFO itself and for a message that takes two reads

@@ -28,6 +28,8 @@ from tests.support.resp_client import encode
 from tests.support.servers import Shardis
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 ROUNDS = int(os.environ.get("SHARDIS_CRASHES", scaled(2, 4)))
 SEED = os.environ.get("SHARDIS_CRASHES_SEED", "1")
 USUAL = [

@@ -31,7 +31,7 @@ from tests.support.servers import Configuration, Server, Shardis, free_port
 from tests.support.shardctl import shardctl
 from tests.unit.shardctl.common.test_replication import UP, parsed, primary
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 PASSWORD = "a's"
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -79,6 +79,7 @@ def client(guarded: Shardis) -> Iterator[RespClient]:
 # Access control
 
 
+@pytest.mark.sample
 def test_without_signing_in_there_is_nothing_to_see_or_do(browser: Browser) -> None:
     answer = browser.request("/")
     assert (answer.status, answer.headers["location"]) == (303, "/login")
@@ -230,6 +231,7 @@ def test_names_of_keys_and_clients_are_told_as_they_are(
     )
 
 
+@pytest.mark.sample
 def test_a_frame_has_what_info_has(browser: Browser, client: RespClient) -> None:
     browser.sign_in("default", PASSWORD)
     client.call("FLUSHALL")
@@ -274,6 +276,7 @@ def test_keys_are_those_of_their_slot_and_database(browser: Browser, client: Res
     client.call("FLUSHALL")
 
 
+@pytest.mark.sample
 def test_slots_are_moved_by_the_plan_that_was_shown(
     browser: Browser, guarded: Shardis, client: RespClient
 ) -> None:
@@ -347,6 +350,7 @@ def scraped(browser: Browser) -> dict[str, float]:
 BASIC = "ZGVmYXVsdDphJ3M="  # default:a's
 
 
+@pytest.mark.sample
 def test_metrics_add_up_to_what_info_says(browser: Browser, client: RespClient) -> None:
     client.pipeline([("SET", f"key:{number}", "x") for number in range(100)])
     client.pipeline([("GET", f"key:{number}") for number in range(50)])

@@ -24,6 +24,7 @@ from tests.support.servers import Configuration, Oracle, Shardis, free_port
 BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser")
 CHROMIUM = next(filter(None, map(shutil.which, BROWSERS)), "")
 pytestmark = [
+    pytest.mark.extended,
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.skipif(not CHROMIUM, reason="no chromium here"),
 ]

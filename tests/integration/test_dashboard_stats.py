@@ -17,7 +17,7 @@ from tests.support.browsing import Browser
 from tests.support.patience import attempts
 from tests.support.servers import Configuration, Shardis, free_port
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 SPIN = b"""
 local function now() local t = redis.call('TIME'); return t[1] + t[2] / 1e6 end

@@ -17,6 +17,8 @@ from tests.support.patience import until
 from tests.support.servers import Server, Shardis
 from tests.support.shardctl import as_json
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 OK = b"+OK\r\n"
 SECONDS_MAX = 60
 

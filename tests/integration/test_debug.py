@@ -14,7 +14,7 @@ from tests.support.patience import until
 from tests.support.servers import Configuration, ServerPool, Shardis, uses_stand_in
 
 OwnServer = Callable[..., Shardis]
-pytestmark = pytest.mark.skipif(uses_stand_in(), reason="our own DEBUG")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(uses_stand_in(), reason="our own DEBUG")]
 
 SAMPLES = {
     "string": (b"$11\r\nHello World\r\n", None),

@@ -10,6 +10,8 @@ import pytest
 from router.config.sizing import default_shards
 from tests.support.shardctl import as_json
 
+pytestmark = pytest.mark.extended
+
 SHARDS = 4 if default_shards() == 3 else 3
 
 

@@ -13,7 +13,7 @@ from tests.support.processes import stopped
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 A, B = keys_of(2, 2)
 READ_AHEAD = 1 << 20
 LIST = ("RPUSH", A, "job"), ("LPOP", A)

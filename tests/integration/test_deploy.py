@@ -26,6 +26,8 @@ from tests.support.patience import until
 from tests.support.resp_client import bulk
 from tests.support.servers import ROOT, Shardis, free_port
 
+pytestmark = pytest.mark.extended
+
 DEPLOY = ROOT / "deploy"
 SECONDS_MAX = 60
 FOLDER = re.compile(r"^\s*dir .*\n", re.MULTILINE)  # the directory may not exist here

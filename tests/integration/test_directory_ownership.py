@@ -16,7 +16,7 @@ from tests.support.durable import LOGGED, KeptOracle, ours, started
 from tests.support.servers import Oracle, Server, ServerError
 from tests.support.shardctl import shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 SAVING = ("--save", "3600 1")
 
 

@@ -13,6 +13,8 @@ import pytest
 from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, Oracle, ServerPool
 
+pytestmark = pytest.mark.long
+
 Call = tuple[bytes | str | int, ...]
 
 # SAME_BYTES are the keys whose payload is deterministic. The payloads of OTHERS depend on the order

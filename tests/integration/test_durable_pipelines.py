@@ -14,7 +14,7 @@ from tests.support.servers import Oracle
 from tests.support.soak import scaled
 from tests.support.tokens import Tokens, writers
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 OPTIONS = (*LOGGED, "--repl-diskless-sync-delay", "0")
 SHARDS = 4
 

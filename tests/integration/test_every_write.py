@@ -24,7 +24,7 @@ from tests.support.search import serialized_index
 from tests.support.shard import TABLE
 from tests.support.slots import SLOTS, slot
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 SHARDS = 4
 DATABASES = 5
@@ -309,6 +309,7 @@ def differences(what, actual, expected):
     ][:10]
 
 
+@pytest.mark.sample
 def test_every_write_has_a_sample_call():
     steps = [step.split() for call in CALLS for step in call.lstrip("~").split(" & ")]
     writes = {

@@ -9,6 +9,8 @@ from tests.support.processes import stopped
 from tests.support.replicas import follow, info, restart
 from tests.support.resp_client import encode
 
+pytestmark = pytest.mark.long
+
 OK = b"+OK\r\n"
 LIMIT = "maxmemory", "6mb"
 POLICY = "maxmemory-policy", "volatile-ttl"

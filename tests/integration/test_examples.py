@@ -10,6 +10,8 @@ import pytest
 
 from tests.support.servers import ROOT, Oracle, Shardis
 
+pytestmark = pytest.mark.extended
+
 SECONDS_MAX = 60
 EXPECTED = {
     "cache_aside": """\

@@ -18,7 +18,7 @@ from tests.support.replicas import OK
 from tests.support.resp_client import encode, parse
 from tests.support.servers import Configuration
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 SLOW_INCR = (
     "local began = os.clock() while os.clock() < began + 0.004 do end "
@@ -95,6 +95,7 @@ def slow_pipeline(server, kind, keys):
     return commands
 
 
+@pytest.mark.sample(shards=3, kind="sort")
 @pytest.mark.parametrize("keys", ["a", "abc"])
 @pytest.mark.parametrize("kind", ["script", "sort", "exec"])
 @pytest.mark.parametrize("shards", [1, 3])

@@ -26,6 +26,8 @@ from tests.support.resp_client import bulk, encode, integer
 from tests.support.servers import Shardis, uses_stand_in
 from tests.support.soak import scaled
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 OK = b"+OK\r\n"
 DISCONNECTED = b"(disconnected)"  # recorded in place of a reply when the connection closed

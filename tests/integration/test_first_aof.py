@@ -15,6 +15,8 @@ from tests.support.replicas import await_info, call, info
 from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 OK = b"+OK\r\n"
 KEYS = "abcd"
 SHARDS = pytest.mark.parametrize("shards", [1, 2])

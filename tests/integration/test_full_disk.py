@@ -12,7 +12,7 @@ from tests.support.patience import until
 from tests.support.replicas import call, info
 from tests.support.slots import slot
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 MISCONF = b"MISCONF Errors writing to the AOF file: No space left on device\r\n"
 NO_MORE_SPACE = f"reserve {errno.ENOSPC} incr\n"
 

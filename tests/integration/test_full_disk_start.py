@@ -13,6 +13,8 @@ from tests.support.patience import until
 from tests.support.replicas import call, info
 from tests.support.servers import ServerError
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def volume(tmp_path):

@@ -22,6 +22,8 @@ from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Shardis
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.extended
+
 LIBRARY = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
 Start = Callable[..., Shardis]
 

@@ -20,6 +20,8 @@ from tests.support.resp_client import RespClient, parse
 from tests.support.servers import Configuration, Server, ServerPool
 from tests.support.slots import SLOTS, slot
 
+pytestmark = pytest.mark.extended
+
 SECONDS = 1.0
 PIPELINE = 8
 ROUNDS = 300

@@ -16,7 +16,7 @@ from tests.support.processes import stopped
 from tests.support.replicas import OK, PROMPT, call, follow, info, pid_of, running
 from tests.support.stepped_clock import SteppedClock
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 DAY = 86_400
 
 

@@ -14,7 +14,11 @@ from tests.support.prober import latencies
 from tests.support.servers import Configuration, ServerPool, Shardis
 from tests.support.soak import scaled
 
-pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.usefixtures("ours_only"),
+    pytest.mark.fresh_interpreter,
+]
 BYTES_EACH_MAX = 20 << 10
 SETTLED_SECONDS = 20.0
 TLS_BYTES_EACH_MAX = 80 << 10

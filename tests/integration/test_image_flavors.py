@@ -16,6 +16,8 @@ from tests.support import certificates
 from tests.support.patience import until
 from tests.support.servers import ROOT, Configuration, Shardis, free_port
 
+pytestmark = pytest.mark.extended
+
 
 class InImage(Shardis):
     def __init__(self, variables, *options):

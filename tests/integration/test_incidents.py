@@ -25,7 +25,7 @@ from tests.support.resp_client import bulk, encode
 from tests.support.servers import free_port
 from tests.support.shardctl import as_json, shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 OK = b"+OK\r\n"
 RUNAWAY = encode("EVAL", "redis.log(redis.LOG_WARNING, 'begun') while true do end", 1, "{a}")
 MEGABYTE = bytes(1 << 20)

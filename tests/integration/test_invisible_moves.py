@@ -15,7 +15,7 @@ from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
 from tests.support.slots import slot
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 # Of three shards, b and f start on the first, c on the second, and a on the third.
 WAITERS = 8

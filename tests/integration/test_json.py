@@ -103,6 +103,7 @@ def test_a_dump_of_valkey_json_is_restored_and_written_back_unchanged(connect):
     assert parse(client.call("DUMP", "key")).value[:-FOOTER_BYTES] == DUMPED[:-FOOTER_BYTES]
 
 
+@pytest.mark.long
 def test_writes_reach_the_aof_and_a_replica_with_other_shards():
     rng = Random(2)
     with running("--appendonly", "yes", shards=3) as primary, running() as replica:

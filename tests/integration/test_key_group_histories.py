@@ -30,7 +30,7 @@ from tests.support.servers import Server, ServerError, Shardis
 from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 PREVIOUS = os.environ.get("SHARDIS_PREVIOUS")
 RULES = ("auto", "auto", "none", "bull: 2", "jobs: 1", "bull: 1 jobs: 2 jobs:mail: 3")
 SHARD_PORTS = ("--cluster-enabled", "yes")

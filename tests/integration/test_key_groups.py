@@ -29,7 +29,7 @@ from tests.support.resp_client import bulk, encode, parse
 from tests.support.servers import ServerError, free_port
 from tests.support.shardctl import as_json, shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 DATA = sample_data()
 OK = b"+OK\r\n"
 JOBS = ("--key-group", "jobs:", "2")

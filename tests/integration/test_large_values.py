@@ -17,7 +17,7 @@ from tests.support.prober import latencies
 from tests.support.resp_client import RespClient, encode, integer
 from tests.support.servers import Configuration, Oracle, ServerPool, Shardis
 
-pytestmark = pytest.mark.usefixtures("transport")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("transport")]
 MIB = 1 << 20
 
 

@@ -12,7 +12,7 @@ from tests.support.processes import stopped
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration
 
-pytestmark = pytest.mark.skipif(not HAS_OPENSSL, reason="no openssl command")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_OPENSSL, reason="no openssl command")]
 ROUNDS = 8
 A, B, C = (key_on(shard, 3).encode() for shard in range(3))
 

@@ -19,7 +19,7 @@ from tests.support.resp_client import integer
 from tests.support.servers import free_port
 from tests.support.shardctl import shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 ADD_JOB = "return redis.call('LPUSH', KEYS[2], redis.call('INCR', KEYS[1]))"
 QUEUE = "shop:mail:id", "shop:mail:wait"
 

@@ -22,7 +22,7 @@ from tests.support.resp_client import RespClient
 from tests.support.servers import ROOT, Oracle, Shardis, free_port
 from tests.support.shardctl import as_json
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 PONG = b"+PONG\r\n"
 OK = b"+OK\r\n"
 

@@ -11,7 +11,7 @@ from tests.support.patience import until
 from tests.support.resp_client import encode, parse
 from tests.support.servers import Configuration
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 OK = b"+OK\r\n"
 NAMES = sorted(b"a-key-with-a-long-name:%d" % n for n in range(60_000))

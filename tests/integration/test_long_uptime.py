@@ -12,6 +12,8 @@ from tests.support.replicas import OK, await_sync, call, follow, full_syncs, inf
 from tests.support.resp_client import bulk
 from tests.support.servers import Oracle
 
+pytestmark = pytest.mark.extended
+
 FAIL = "return redis.error_reply(KEYS[1]..' is locked')"
 
 

@@ -15,6 +15,8 @@ from tests.support.patience import attempts
 from tests.support.resp_client import RespClient
 from tests.support.servers import Shardis
 
+pytestmark = pytest.mark.extended
+
 TOO_MANY = b"-ERR max number of clients reached\r\n"
 
 

@@ -31,6 +31,8 @@ from tests.support import tracebacks
 from tests.support.patience import LIMIT_SECONDS, SCALE, attempts, until
 from tests.support.servers import ROOT, free_port, free_ports, oracle_binary
 
+pytestmark = pytest.mark.long
+
 PAGES = sorted(
     str(page.relative_to(ROOT / "docs"))
     for page in (ROOT / "docs").rglob("*.md")
@@ -140,6 +142,7 @@ def check(command, output, shell):
         assert "# repeat until" in command, done
 
 
+@pytest.mark.sample(page="develop/examples.md")
 @pytest.mark.parametrize("page", PAGES)
 def test_the_commands_work_as_shown(page, shell, tmp_path):
     for tool in ("redis-cli", "openssl", "curl"):
@@ -224,6 +227,7 @@ def test_the_python_example_runs(shell):
     subprocess.run([sys.executable, "-c", program], check=True, timeout=SECONDS_MAX, **shell)
 
 
+@pytest.mark.sample
 def test_the_readmes_make_serve_starts_a_server_and_its_dashboard(tmp_path):
     """The README's other command is `make test`, which runs this test."""
     (block,) = blocks("../README.md", "")

@@ -25,6 +25,8 @@ from tests.support.servers import Configuration
 from tests.support.slots import slot
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.extended
+
 OK = b"+OK\r\n"
 KEYS = scaled(3000, 20_000)
 ROOM = MIB // 2

@@ -19,6 +19,8 @@ from tests.support.servers import Configuration, Oracle, Server, ServerPool, Sha
 from tests.support.slots import slot
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.extended
+
 VALUE = b"v" * 1000
 MIB = 1 << 20
 OOM = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"

@@ -15,6 +15,8 @@ from tests.support.replicas import await_sync, call, info
 from tests.support.resp_client import encode
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.long
+
 LIMIT = 200 << 20
 OK, REFUSED = b"+OK\r\n", b"-" + CONTAINER_FULL + b"\r\n"
 VALUE = bytes(20_000)

@@ -26,7 +26,7 @@ from tests.support.resp_client import bulk
 from tests.support.servers import Server, ServerError, Shardis
 from tests.support.shardctl import as_json, shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 
 OK = b"+OK\r\n"
 SECONDS_MAX = 60

@@ -12,6 +12,8 @@ import pytest
 from tests.support.replicas import follow, running
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 SEND = "return redis.call(ARGV[1], ARGV[2], ARGV[3])"
 WRITE = f"for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end {SEND}"
 WORDS = {
@@ -97,6 +99,7 @@ def test_one_way_of_publishing_keeps_the_order(servers, verbs):
         check_order(servers, [way] * 30, verbs.split())
 
 
+@pytest.mark.sample(verbs="PUBLISH SPUBLISH")
 @pytest.mark.parametrize("verbs", ["PUBLISH", "SPUBLISH", "PUBLISH SPUBLISH"])
 def test_every_pair_of_ways_keeps_the_order(servers, verbs):
     for first in WAYS:

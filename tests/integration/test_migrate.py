@@ -13,7 +13,7 @@ from tests.support.durable import LOGGED, ours, started
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration, Server, ServerPool
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 CLUSTER = ("--cluster-enabled", "yes")
 READING = b"-IOERR error or timeout reading to target instance\r\n"
 

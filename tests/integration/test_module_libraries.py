@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.datasets import ask
 from tests.support.processes import loaded_code
 from tests.support.replicas import await_sync, follow, restart, running
+
+pytestmark = pytest.mark.long
 
 # Each has a native extension, so an import shows up as an executable mapping with that name.
 LIBRARIES = ("orjson", "cbor2", "re2", "numpy", "pyroaring", "Stemmer", "usearch", "numkong")

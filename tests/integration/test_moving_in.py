@@ -23,7 +23,7 @@ from tests.support.patience import until
 from tests.support.search import search
 from tests.support.servers import Configuration, Oracle, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 SNAPSHOT = Path(__file__).parents[1] / "data" / "redisearch-2.10.rdb"
 """An RDB saved by Redis 7.2, with four search indexes.

@@ -26,6 +26,8 @@ from tests.support.servers import Shardis
 from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 ALL = "0-16383"
 
 

@@ -13,6 +13,8 @@ from tests.support.resp_client import bulk
 from tests.support.servers import Configuration, Shardis
 from tests.support.slots import SLOTS, slot
 
+pytestmark = pytest.mark.long
+
 SHARDS = 3
 A, B, C = (
     next(key for n in itertools.count() if slot(key := b"k%d" % n) * SHARDS // SLOTS == shard)

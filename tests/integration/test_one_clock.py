@@ -23,6 +23,8 @@ from tests.support.servers import Configuration, Oracle
 from tests.support.slots import SLOTS, slot
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 SPIN = "local stop = os.clock() + ARGV[1] / 1000 while os.clock() < stop do end"
 NULL = b"$-1\r\n"
 

@@ -23,7 +23,7 @@ from tests.support.servers import ServerError
 from tests.support.shardctl import as_json, shardctl
 from tests.unit.shardctl.storage.test_replacing_data import contents, run
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 OK = b"+OK\r\n"
 MANIFEST = "appendonlydir/appendonly.aof.manifest"
 

@@ -23,6 +23,8 @@ from tests.support.servers import ServerError, oracle_binary
 from tests.support.shardctl import as_json
 from tests.support.slots import slot
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 OK = b"+OK\r\n"
 B, C, A = range(3)  # the shards of the keys b, c and a
 

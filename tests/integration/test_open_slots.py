@@ -12,7 +12,7 @@ from tests.support.servers import Configuration, ServerPool, Shardis
 from tests.support.slots import slot
 from tests.support.soak import scaled
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 TAG = next(f"{{t{number}}}" for number in range(1000) if slot(b"t%d" % number) < 5461)
 SLOT = slot(TAG[1:-1].encode())
 OTHER = next(f"{{o{number}}}" for number in range(1000) if slot(b"o%d" % number) > 11000)

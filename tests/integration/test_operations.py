@@ -24,6 +24,8 @@ from tests.support import processes
 from tests.support.fake_server import FAKES, PATIENCE_SECONDS, Server, alive
 from tests.support.patience import until
 
+pytestmark = pytest.mark.extended
+
 READY = "Ready to accept connections tcp"
 LINE = re.compile(r"\d+:[MC] \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d\.\d{3} [.*#-] .+")
 

@@ -23,7 +23,7 @@ from tests.support.patience import attempts
 from tests.support.resp_client import encode
 from tests.support.servers import Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 MIB = 1 << 20
 LIMIT_BYTES = 8 * MIB
 UNDER_WAY_BYTES_MAX = 64 * MIB

@@ -19,6 +19,8 @@ from tests.support import processes
 from tests.support.resp_client import RespClient
 from tests.support.servers import ROOT, free_port
 
+pytestmark = pytest.mark.extended
+
 PROGRAM = """
 import shardis, sys
 with shardis.Server(shards=1, io_workers=1) as server:

@@ -19,7 +19,7 @@ from tests.support.resp_client import RespClient, bulk, encode, integer
 from tests.support.servers import Configuration, ServerPool, Shardis, uses_stand_in
 from tests.support.soak import scaled
 
-pytestmark = pytest.mark.usefixtures("transport")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("transport")]
 CLIENTS = 12
 PIPELINES = int(os.environ.get("SHARDIS_PIPELINES", scaled(10, 25)))  # per client
 PIPELINE_COMMANDS_MAX = 300

@@ -19,6 +19,8 @@ from tests.support.replicas import OK, PATIENCE_SECONDS, ManualReplica, pid_of, 
 from tests.support.resp_client import RespClient, encode, parse
 from tests.support.servers import Shardis
 
+pytestmark = pytest.mark.long
+
 BURST = 2 * EXACT_POLLS_MAX
 
 

@@ -32,6 +32,8 @@ from tests.support.slots import SLOTS, slot
 from tests.support.soak import scaled
 from tests.support.tokens import Tokens, writers
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 MOMENTS = int(os.environ.get("SHARDIS_POWER_LOSSES", scaled(12, 40)))
 USUAL = [("always", 1, True), ("always", 3, True), ("everysec", 3, True)]
 FURTHER = [

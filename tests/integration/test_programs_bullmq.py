@@ -16,6 +16,8 @@ import pytest
 
 from tests.support.servers import ROOT, Configuration, ServerPool
 
+pytestmark = pytest.mark.extended
+
 SOURCE = ROOT / "tests/integration/programs/bullmq"
 INSTALL = ("npm", "ci", "--omit=optional", "--ignore-scripts", "--no-audit", "--no-fund")
 INSTALL_SECONDS = 300.0

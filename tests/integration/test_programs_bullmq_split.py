@@ -10,7 +10,7 @@ from tests.support.replicas import info
 from tests.support.shardctl import shardctl
 from tests.swarm.test_job_queue import await_jobs
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 
 def test_no_job_is_lost_and_the_queue_stays_on_one_shard(packages, tmp_path, monkeypatch):  # noqa: F811

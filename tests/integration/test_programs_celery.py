@@ -25,6 +25,8 @@ from tests.integration.programs.processes import WORK_SECONDS, Worker, running
 from tests.support.patience import until
 from tests.support.servers import ROOT, Configuration, Server, ServerPool
 
+pytestmark = pytest.mark.extended
+
 TASKS = 40
 APPLICATION = "tests.integration.programs.celery_tasks"
 

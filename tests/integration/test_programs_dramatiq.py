@@ -21,7 +21,7 @@ from tests.integration.programs.reshaping import split_and_merge
 from tests.support.durable import ours, started
 from tests.support.patience import attempts
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 ACTORS = "tests.integration.programs.dramatiq_actors"
 DELAY_MS = 200
 

@@ -17,6 +17,8 @@ from tests.integration.programs.processes import WORK_SECONDS, Worker, running
 from tests.support.patience import until
 from tests.support.servers import Configuration, Server, ServerPool
 
+pytestmark = pytest.mark.extended
+
 TASKS = 40
 RESULT_SECONDS = 30
 

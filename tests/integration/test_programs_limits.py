@@ -20,6 +20,8 @@ from limits.strategies import (
 
 from tests.support.servers import Configuration, ServerPool
 
+pytestmark = pytest.mark.extended
+
 THREADS = 4
 USERS = 6
 ALLOWED = 20

@@ -19,6 +19,8 @@ from tests.support.patience import until
 from tests.support.servers import Configuration, Server, ServerPool
 from tests.support.slots import SLOTS, slot
 
+pytestmark = pytest.mark.extended
+
 redis = importlib.import_module("redis")
 redis_asyncio = importlib.import_module("redis.asyncio")
 SHARDS = 3

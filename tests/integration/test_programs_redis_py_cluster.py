@@ -12,6 +12,8 @@ from tests.integration.test_manual import blocks, saved_files
 from tests.support.durable import ours, started
 from tests.support.installing import install_packages
 
+pytestmark = pytest.mark.extended
+
 PROGRAM = Path(__file__).with_name("programs") / "redis_py_cluster.py"
 
 

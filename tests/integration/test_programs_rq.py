@@ -17,6 +17,8 @@ from tests.support.durable import LOGGED, ours, started
 from tests.support.patience import until
 from tests.support.servers import Configuration, Server, ServerPool
 
+pytestmark = pytest.mark.extended
+
 JOBS = 40
 EXIT_SECONDS = 60
 """RQ unsubscribes before it stops its pub/sub thread, so it may wait out one more poll."""

@@ -17,6 +17,8 @@ import pytest
 from tests.support.installing import INSTALL_SECONDS, install_packages
 from tests.support.servers import ROOT, Configuration, ServerPool
 
+pytestmark = pytest.mark.extended
+
 SOURCE = ROOT / "examples/search"
 END_SECONDS = 120
 EXPECTED = {

@@ -19,6 +19,7 @@ from tests.support.patience import attempts
 from tests.support.servers import ROOT
 
 pytestmark = [
+    pytest.mark.extended,
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.skipif(shutil.which("sidekiq") is None, reason="sidekiq is not installed"),
 ]

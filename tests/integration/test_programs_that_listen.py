@@ -28,7 +28,7 @@ from tests.support.slots import SLOTS, slot
 SHARDS = 3
 DEADLINE_SECONDS = 20.0
 # The programs leave some connections to the garbage collector.
-pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
+pytestmark = [pytest.mark.extended, pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
 
 @pytest.fixture

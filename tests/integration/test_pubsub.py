@@ -19,6 +19,8 @@ from tests.support.processes import stopped
 from tests.support.resp_client import ReplySplitter, RespClient, encode, parse
 from tests.support.servers import Configuration, Oracle, ServerPool, Shardis
 
+pytestmark = pytest.mark.long
+
 
 def alone(*calls: str) -> Script:
     return [(0, call) for call in calls]

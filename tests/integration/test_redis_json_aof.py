@@ -20,7 +20,7 @@ from tests.support.resp_client import encode, parse
 from tests.support.servers import Configuration, Shardis
 from tests.support.shard import call_in
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 MIXED = '{"a":1,"b":[1]}', "JSON.NUMINCRBY k $.*[?(@>0)] 1"
 """A document and a command. Old RedisJSON increments both numbers, newer only the second.

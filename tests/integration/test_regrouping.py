@@ -20,7 +20,7 @@ from tests.support.resp_client import bulk, encode, integer, parse
 from tests.support.servers import Server
 from tests.support.shardctl import as_json, shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 DATA = sample_data()
 OK = b"+OK\r\n"
 AT_ONCE = ("--repl-diskless-sync-delay", "0")

@@ -30,6 +30,7 @@ import pytest
 from shardctl.main import main
 from tests.support.durable import digest, ours, started
 from tests.support.patience import until
+from tests.support.releases import COMMITS
 from tests.support.replicas import call, info
 from tests.support.resp_client import bulk, parse, simple
 from tests.support.servers import ROOT, Shardis
@@ -53,7 +54,7 @@ INDEXES: dict[str, Any] = {
 }
 assert INDEXES, f"no archives in {FOLDER}"
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 
 class ClusterNode(Shardis):
@@ -65,10 +66,16 @@ class ClusterNode(Shardis):
         return self
 
 
+def marks_for(archive: str, name: str) -> list[pytest.MarkDecorator]:
+    """`make test` loads only the last release's directories with three shards and moved slots."""
+    is_last = archive.startswith(list(COMMITS.values())[-1])
+    return [pytest.mark.sample] if is_last and "-3-moved" in name else []
+
+
 @pytest.mark.parametrize(
     ("archive", "kind", "name"),
     [
-        (archive, kind, name)
+        pytest.param(archive, kind, name, marks=marks_for(archive, name))
         for archive, index in INDEXES.items()
         for kind in ("directories", "nodes")
         for name in index.get(kind, ())
@@ -111,6 +118,7 @@ def flags(command: click.Command, path: str) -> Iterator[str]:
             yield from flags(subcommand, f"{path} {name}")
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("archive", INDEXES)
 def test_released_commands_directives_and_flags_exist(archive: str, shardis: Shardis) -> None:
     with shardis.client() as client:
@@ -126,6 +134,7 @@ def test_released_commands_directives_and_flags_exist(archive: str, shardis: Sha
     assert set(INDEXES[archive]["names"]) - offered == set()
 
 
+@pytest.mark.sample
 def test_released_info_fields_exist(tmp_path: Path) -> None:
     with started(ours(tmp_path, "--appendonly", "yes", shards=2)) as server:
         offered = {f"info {name}" for name in info(server, "everything")}

@@ -9,14 +9,22 @@ import json
 
 import pytest
 
-from tests.support.interfaces import SCENARIOS, breaks, shape
+from tests.support.interfaces import SCENARIOS, breaks, cluster_node, group, shape
 from tests.support.servers import ROOT
+
+pytestmark = pytest.mark.long
 
 RECORDS = [json.loads(one.read_text()) for one in (ROOT / "tests/data/released").glob("*.json")]
 
 
 @pytest.mark.usefixtures("ours_only")
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        pytest.param(one, marks=pytest.mark.extended) if one in (group, cluster_node) else one
+        for one in SCENARIOS
+    ],
+)
 def test_released_fields_remain(scenario, tmp_path):
     current = dict(scenario(tmp_path))
     released = [pair for record in RECORDS for pair in record.get(scenario.__name__, {}).items()]

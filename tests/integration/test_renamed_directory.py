@@ -12,7 +12,7 @@ from tests.support.faulty_disk import HUNG_SECONDS, FaultyDisk
 from tests.support.patience import until
 from tests.support.replicas import OK, PROMPT, await_info, call, follow, info, running
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 
 
 def assert_finishes(server):

@@ -21,6 +21,8 @@ from tests.support.replicas import OK, call, crash, follow, running
 from tests.support.servers import ROOT, Configuration, Shardis, free_port
 from tests.support.shardctl import as_json
 
+pytestmark = pytest.mark.extended
+
 VECTOR = struct.pack("2f", 1, 2)
 SCHEMA = "$.t AS t TEXT $.v AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
 FAILS_AFTER_THE_HANDOVER = """

@@ -20,6 +20,8 @@ from tests.support.replicas import OK, PATIENCE_SECONDS, call, crash, info, runn
 from tests.support.resp_client import ReplySplitter, RespClient, bulk, encode, parse
 from tests.support.servers import Oracle, Server, Shardis, free_port
 
+pytestmark = pytest.mark.extended
+
 REPLID = "a" * 40
 LIBRARY = (
     "#!lua name=lib\nredis.register_function{function_name='get', flags={'no-writes'},"

@@ -33,7 +33,7 @@ from tests.support.servers import Configuration, Oracle, Server, Shardis
 from tests.support.soak import scaled
 from tests.support.workload import next_commands
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 OPTIONS = (
     *("--repl-diskless-sync-delay", "0", "--repl-backlog-size", "256mb"),
     # A full sync can turn a skiplist into a listpack, which stores a score of -0 as 0. Two Redis

@@ -13,7 +13,7 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient
 from tests.support.servers import Oracle, Server, ServerError, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 CONSTANTS = "return {redis.REDIS_VERSION, tostring(redis.REDIS_VERSION_NUM)}"
 READ = "return redis.pcall('XREAD', 'BLOCK', 0, 'STREAMS', KEYS[1], KEYS[2], '$', '$')"

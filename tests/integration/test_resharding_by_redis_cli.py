@@ -26,6 +26,7 @@ from tests.support.soak import scaled
 SHARDS = 3
 CLI_SECONDS_MAX = 300
 pytestmark = [
+    pytest.mark.extended,
     pytest.mark.skipif(shutil.which("redis-cli") is None, reason="no redis-cli in PATH"),
     pytest.mark.filterwarnings("ignore::ResourceWarning"),  # redis-py leaks some connections
 ]

@@ -15,7 +15,11 @@ from tests.support.servers import Shardis
 
 MIB = 1 << 20
 
-pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.usefixtures("ours_only"),
+    pytest.mark.fresh_interpreter,
+]
 without_asan = pytest.mark.skipif(
     "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
 )

@@ -18,6 +18,8 @@ from tests.support.shardctl import as_json, shardctl
 from tests.support.slots import slot
 from tests.unit.shards.migration.test_large_module_values import VALUES
 
+pytestmark = pytest.mark.extended
+
 OK = b"+OK\r\n"
 
 
@@ -188,6 +190,7 @@ def add_hashes(client, megabytes):
         client.pipeline(("HSET", f"h{n}", field, "x" * 4096) for n in range(256))
 
 
+@pytest.mark.sample
 @without_asan
 def test_a_plan_that_does_not_fit_changes_nothing(own_server):
     server = own_server(shards=0, workers=1, extra=("--memory-limit", "200mb"))

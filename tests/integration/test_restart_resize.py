@@ -9,6 +9,8 @@ from router.control.lifecycle.restart_resize import Resources, plan_restart
 from tests.support.replicas import call, restart
 from tests.support.shardctl import as_json, shardctl
 
+pytestmark = pytest.mark.long
+
 MB = 1 << 20
 
 

@@ -20,6 +20,8 @@ from tests.support.retrying import Retrying
 from tests.support.servers import Shardis
 from tests.support.shardctl import as_json
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 KEYS = 2000
 LOGGED = ("--appendonly", "yes", "--appendfsync", "everysec")
 

@@ -11,7 +11,7 @@ from tests.support.patience import until
 from tests.support.replicas import OK, await_info, call, follow, pid_of, running
 from tests.support.resp_client import encode
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 
 @pytest.fixture

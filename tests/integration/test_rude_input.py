@@ -18,7 +18,7 @@ from tests.support.resp_client import RespClient, bulk, encode, integer
 from tests.support.servers import Configuration, Oracle, Server, ServerPool, Shardis, uses_stand_in
 from tests.support.soak import scaled
 
-pytestmark = pytest.mark.usefixtures("transport")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("transport")]
 
 # Keep these small, so that the server has read all of the input when it finds the error. If it
 # closed a socket with unread data, the client would get a TCP reset instead of the error reply.

@@ -23,7 +23,11 @@ from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, ServerError, Shardis, uses_stand_in
 from tests.support.shardctl import shardctl
 
-pytestmark = pytest.mark.skipif(uses_stand_in(), reason="it is about our processes and files")
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.safety,
+    pytest.mark.skipif(uses_stand_in(), reason="it is about our processes and files"),
+]
 
 WAIT_SECONDS = 20.0
 NEVER = "86400 1"  # a save point that is never reached, so the server saves only at shutdown

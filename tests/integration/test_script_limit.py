@@ -24,7 +24,7 @@ from tests.support.shard import Shard
 from tests.support.slots import SLOTS, slot
 from tests.support.type_samples import LARGE, SAMPLES, SMALL, expand
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 OK = b"+OK\r\n"
 LIMIT_MS = 30
@@ -222,6 +222,7 @@ def test_only_the_guilty_scripts_of_a_transaction_are_rolled_back(client, place,
     assert ask(client, "LINDEX", A, 0) == b"a"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("place", PLACES)
 def test_the_scripts_around_a_runaway_one_succeed(server, client, place):
     """They share its pipeline or batch, or wait for its keys for longer than the limit."""
@@ -280,6 +281,7 @@ def test_script_kill_rollback_stops_a_script_that_has_written(server, client, pl
     assert client.call("DBSIZE") == b":0\r\n"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("shards", [1, 3])
 def test_without_a_limit_only_several_shards_keep_an_undo_log(own_server, shards):
     options = "--busy-reply-threshold", "10", "--memory-protection", "no"  # on a small machine too
@@ -356,6 +358,7 @@ def test_a_script_with_too_large_an_undo_log_runs_to_its_end(caplog):
     assert "its undo log has exceeded 10000 bytes" in caplog.text
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("shards", [1, 3])
 def test_the_aof_and_a_replica_get_nothing_of_a_stopped_script(own_server, shards):
     primary = own_server(shards=shards, extra=("--script-time-limit", "100", "--appendonly", "yes"))
@@ -413,6 +416,7 @@ def commands(text: str) -> list[list[str]]:
     return [one.split() for line in text.strip().splitlines() for one in line.split(";")]
 
 
+@pytest.mark.extended
 def test_every_write_command_is_rolled_back(server, client):
     table, tested, failed = full_table(), set(), []
     script = "redis.call(unpack(ARGV))" + FOREVER

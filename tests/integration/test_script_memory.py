@@ -6,7 +6,7 @@ from tests.support import replicas
 from tests.support.memory_peak import MemoryPeak
 from tests.support.patience import until
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 LIMIT = 256 << 20
 OK = b"+OK\r\n"

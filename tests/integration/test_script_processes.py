@@ -21,7 +21,7 @@ SHARDS = 3
 SECONDS_MAX = 30.0
 LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function(keys) return '{0}' end)"
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 
 def key_in(shard: int) -> str:

@@ -215,6 +215,7 @@ def test_only_a_script_gets_an_unsorted_set_in_alphabetical_order(shardis, oracl
 EVERYWHERE = "return redis.call('DBSIZE') * 0"
 
 
+@pytest.mark.long
 def test_a_script_that_needs_another_shard_is_one_command_all_the_same(shardis: Server) -> None:
     """Clients cannot tell when the server has to run a script twice.
 
@@ -359,6 +360,7 @@ def impatient(request: pytest.FixtureRequest) -> Iterator[Server]:
     server.kill()
 
 
+@pytest.mark.long
 def test_a_script_that_does_not_end_is_killed(impatient: Server) -> None:
     loops = (
         "while true do end",
@@ -381,6 +383,7 @@ def test_a_script_that_does_not_end_is_killed(impatient: Server) -> None:
         assert other.call("SCRIPT", "KILL").startswith(b"-UNKILLABLE")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keys", [("a",), ("a", "b", "c")], ids=["one-key", "three-keys"])
 def test_a_script_that_sleeps_on_the_clock_ends_once_it_is_busy(impatient, keys):
     script = """
@@ -392,6 +395,7 @@ def test_a_script_that_sleeps_on_the_clock_ends_once_it_is_busy(impatient, keys)
         assert client.call("EVAL", script, len(keys), *keys) == b":7\r\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keys", [("a",), ("a", "b", "c")], ids=["one-key", "three-keys"])
 def test_a_script_that_is_busy_after_a_slow_command_goes_on_with_the_same_time(impatient, keys):
     script = """

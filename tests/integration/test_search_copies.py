@@ -14,7 +14,7 @@ from tests.support.replicas import OK, await_sync, call, follow, full_syncs
 from tests.support.search import CREATE, LARGE, STOPPED, add_tagged, query, search
 from tests.support.servers import free_port
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 DOCUMENTS = 1000
 ALTER = "FT.ALTER docs SCHEMA ADD words TAG"

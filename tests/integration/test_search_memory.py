@@ -19,7 +19,7 @@ from tests.support.replicas import OK, call
 from tests.support.resp_client import parse
 from tests.support.search import CREATE, LARGE, STOPPED, index_info, query, search, used
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 DOCUMENTS = 2000
 ALTER = "FT.ALTER docs SCHEMA ADD words TAG"
@@ -50,6 +50,7 @@ def restart(server) -> None:
     replicas.restart(server)
 
 
+@pytest.mark.sample(server=3)
 def test_a_build_stops_and_starts_over_with_more_memory(server):
     before = used(server)
     run(server, LARGE)
@@ -155,6 +156,7 @@ def crash(server) -> None:
     server.wait_until_loaded()
 
 
+@pytest.mark.sample(files="aof")
 @pytest.mark.parametrize("files", ["aof", "rdb"])
 def test_a_complete_index_is_rebuilt_far_above_maxmemory(own_server, files):
     limit = "--maxmemory", "8mb"

@@ -7,6 +7,8 @@ import pytest
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration
 
+pytestmark = pytest.mark.long
+
 SCHEMA = """
     PREFIX 1 p: SCHEMA name TEXT WEIGHT 2 SORTABLE about TEXT INDEXEMPTY code TEXT NOSTEM
     tags TAG INDEXMISSING INDEXEMPTY sku TAG CASESENSITIVE cost AS price NUMERIC at GEO

@@ -12,7 +12,7 @@ from tests.support.patience import until
 from tests.support.replicas import OK
 from tests.support.search import LARGE, STOPPED, add_tagged, query, search, used
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 DOCUMENTS = 1000
 

@@ -28,7 +28,7 @@ from tests.support.replicas import call
 from tests.support.servers import free_port, free_ports
 from tests.support.shardctl import command
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 MARKER = "xq7marker"
 SECRETS = {
     one.name: f"{MARKER}-{one.name}"

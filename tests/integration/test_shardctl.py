@@ -21,7 +21,7 @@ from tests.support.patience import until
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import SECONDS_MAX, as_json, command, shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 KEYS = 100
 
 

@@ -15,7 +15,7 @@ from tests.support.migrations import migrate
 from tests.support.servers import Oracle
 from tests.support.shardctl import shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 ADD_JOB = "redis.call('SET', 'q:job:' .. redis.call('INCR', KEYS[1]), ARGV[1])"
 

@@ -23,6 +23,7 @@ from tests.support.replicas import running
 from tests.support.servers import Oracle, free_port, free_ports
 
 pytestmark = [
+    pytest.mark.extended,
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.skipif(not certificates.HAS_OPENSSL, reason="needs openssl"),
 ]

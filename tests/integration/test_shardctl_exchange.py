@@ -29,7 +29,7 @@ from tests.support.datasets import LIBRARY, contents, fill
 from tests.support.migrations import migrate, run, shardctl
 from tests.support.servers import Configuration, Oracle, Server, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 # A module aux record: the ID of RediSearch's "scdtype00", its `when` value, and one field of each
 # type.

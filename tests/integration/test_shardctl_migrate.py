@@ -21,7 +21,7 @@ from tests.support.patience import until
 from tests.support.replicas import crash
 from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 
 @pytest.fixture

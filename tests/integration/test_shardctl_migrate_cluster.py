@@ -25,7 +25,7 @@ from tests.support.migrations import AT_ONCE, PATIENCE_SECONDS, migrate, run
 from tests.support.patience import until
 from tests.support.servers import Configuration, Oracle, Shardis, free_ports
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 RANGES = ((0, 5460), (5461, 10922), (10923, 16383))
 TAGS = ("b", "c", "a")  # one hash tag for each of RANGES

@@ -21,7 +21,7 @@ from tests.support.datasets import contents, fill
 from tests.support.migrations import AT_ONCE, migrate, run, shardctl
 from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 DISABLED = ("CONFIG", "PSYNC", "ACL")
 MANAGED = tuple(word for name in DISABLED for word in ("--rename-command", name, ""))

@@ -28,7 +28,7 @@ from tests.support.patience import until
 from tests.support.replicas import call, crash, info, running
 from tests.support.servers import Oracle, free_ports
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 
 MODES = ["--mode=replica", "--mode=scan"]
 RELAY = "--relay-host=127.0.0.1"

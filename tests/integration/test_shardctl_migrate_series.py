@@ -9,7 +9,7 @@ import pytest
 from tests.support.migrations import AT_ONCE, migrate, run
 from tests.support.replicas import follow
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 SCAN = ("--mode=scan", "--yes")
 WHOLE = ("sum", "min", "max", "first", "last", "count", "countall")

@@ -9,6 +9,8 @@ import pytest
 from protocol.introspection.admin_aliases import ALIASES
 from tests.support.shardctl import as_json
 
+pytestmark = pytest.mark.long
+
 OK = b"+OK\r\n"
 ARGUMENTS = {
     "MOVE": ("1", "0"),

@@ -19,6 +19,8 @@ from tests.support.servers import free_port
 from tests.support.shapes import reshape, restart, shape_of, summary
 from tests.support.shardctl import as_json, shardctl
 
+pytestmark = pytest.mark.extended
+
 OK = b"+OK\r\n"
 AOF, RDB = ("--appendonly", "yes"), ("--save", "3600 1")
 

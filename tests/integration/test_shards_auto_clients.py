@@ -10,6 +10,8 @@ from tests.support.replicas import OK, await_info, call, info
 from tests.support.resp_client import encode, parse
 from tests.support.shapes import reshape
 
+pytestmark = pytest.mark.extended
+
 COUNTS = (3, 1)
 KEYS = [b"key:%d" % at for at in range(600)]
 ALLOCATOR_NOISE_BYTES = 32 << 10

@@ -20,6 +20,8 @@ from tests.support.servers import Configuration, Oracle, ServerError, Shardis
 from tests.support.shapes import reshape, restart, summary
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.extended
+
 AOF = ("--appendonly", "yes")
 
 

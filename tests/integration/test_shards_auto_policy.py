@@ -17,6 +17,8 @@ from tests.support.moving import die_at_once
 from tests.support.patience import attempts, until
 from tests.support.shapes import reshape, restart, shape_of
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 KEYS = 3000
 EAGER = "shape-tick-ms=50,shape-saturated-percent=1,shape-light-percent=1"
 ADD = """local id = redis.call('incr', KEYS[1])

@@ -22,6 +22,8 @@ from tests.support.processes import stopped
 from tests.support.resp_client import RespClient, encode, parse
 from tests.support.servers import Configuration, free_port
 
+pytestmark = pytest.mark.long
+
 A, B, C = (key_on(shard, 3) for shard in range(3))
 ROUNDS = 60
 

@@ -17,7 +17,7 @@ from tests.support.patience import until
 from tests.support.replicas import call, info, running
 from tests.support.servers import Oracle
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 FORMATS = {"redis72": "redis-7.2", "redis8": "redis-8.8", "valkey9": "valkey-9.1"}
 # LZF, a listpack's string headers and back-lengths, a list's plain nodes, and RDB lengths.

@@ -13,7 +13,7 @@ from tests.support.patience import attempts
 from tests.support.resp_client import RespClient, parse
 from tests.support.servers import Configuration, ServerPool, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 SLOW = "{s2}"  # a hash tag on the first node
 SLOT = key_slot(b"{s2}")
 FIELDS = [

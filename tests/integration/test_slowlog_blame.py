@@ -12,6 +12,8 @@ from tests.support.processes import stopped
 from tests.support.random_scripts import UNBATCHABLE
 from tests.support.resp_client import encode, parse
 
+pytestmark = pytest.mark.long
+
 TEXT = f"{{{A}}}text"
 SLOW = "LCS", TEXT, TEXT, "LEN"
 

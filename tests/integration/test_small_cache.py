@@ -16,7 +16,7 @@ MB = 1 << 20
 AUTO = "--maxmemory-auto", "yes", "--maxmemory-policy", "allkeys-lru"
 NUMBERS = itertools.count()
 
-pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
 
 
 def start(own_server, limit_mb, *options):

@@ -17,7 +17,7 @@ from tests.support.replicas import OK, await_info, await_sync, call, info, runni
 from tests.support.resp_client import encode
 from tests.support.servers import Server
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 
 A, B, C = "a", "b", "c"  # with three shards, each is on a different one
 SPIN = "local n = 0 for i = 1, ARGV[1] do n = n + i end "

@@ -16,7 +16,7 @@ from tests.support import processes, timings
 from tests.support.servers import Configuration, ServerError, Shardis
 from tests.support.soak import scaled
 
-pytestmark = pytest.mark.fresh_interpreter
+pytestmark = [pytest.mark.extended, pytest.mark.fresh_interpreter]
 STARTS = scaled(1, 5)
 IDLE_SECONDS = scaled(0.5, 10.0)
 PSS_BYTES_MAX = 120 << 20

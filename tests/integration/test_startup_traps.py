@@ -14,6 +14,8 @@ from tests.support.backups import run
 from tests.support.diagnosis import doctor
 from tests.support.patience import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def fleet():

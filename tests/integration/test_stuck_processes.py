@@ -21,7 +21,7 @@ from tests.support.servers import Shardis
 from tests.support.shardctl import shardctl
 from tests.support.slots import SLOTS, slot
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 TIMEOUT_SECONDS = 30.0
 
 

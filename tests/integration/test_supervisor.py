@@ -19,6 +19,8 @@ import pytest
 from tests.support.fake_server import FAKES, PATIENCE_SECONDS, Server, alive
 from tests.support.patience import until
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:

@@ -16,6 +16,8 @@ from tests.support.patience import until
 from tests.support.replicas import await_sync, follow
 from tests.support.servers import Configuration
 
+pytestmark = pytest.mark.long
+
 RECORDING = Path(__file__).parents[1] / "data" / "timeseries-replies.txt"
 SOURCE, NEAR, FAR = "{b}raw", "{b}near", "{a}far"  # with two shards, only FAR is on the second
 WAYS = ("pipeline", "madd", "exec", "script")

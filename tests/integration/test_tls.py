@@ -22,6 +22,7 @@ from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.skipif(not HAS_OPENSSL, reason="no openssl command to make certificates with"),
 ]

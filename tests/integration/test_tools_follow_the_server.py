@@ -16,7 +16,7 @@ from tests.support.servers import Server, ServerError
 from tests.unit.persistence.aof.test_backup import A, B, logs
 from tests.unit.shardctl.storage.test_replacing_data import GOOD, run
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 NAMES = ("--appenddirname", "logs", "--appendfilename", "my.log")
 
 
@@ -108,6 +108,7 @@ def test_import_accepts_a_tail_of_zeros(tmp_path: Path) -> None:
     assert (b"whole" in snapshot, b"torn" in snapshot) == (True, False)
 
 
+@pytest.mark.sample(counts=(1, 2, 3))
 @pytest.mark.parametrize("counts", [(1, 2, 3), (1, 1, 2), (3, 2, 2), (2, 1, 2), (2, 3, 2)], ids=str)
 def test_a_directory_that_was_resized_online_is_restored(tmp_path: Path, counts) -> None:
     """`shardctl restore` works on the AOFs of a server whose shard count changed while it ran.

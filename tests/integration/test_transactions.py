@@ -32,7 +32,7 @@ OK = b"+OK\r\n"
 StartServer = Callable[..., Shardis]
 Call = tuple[bytes | str | int, ...]
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
 
 @pytest.fixture
@@ -49,6 +49,7 @@ def ask(server: Server, *call: bytes | str | int) -> bytes:
 # Large values
 
 
+@pytest.mark.extended
 @pytest.mark.timed
 def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server) -> None:
     """RENAME can move a value of almost 512 MB to another shard.
@@ -178,6 +179,7 @@ def test_a_rename_goes_on_while_all_queues_are_full(
 # Very many keys
 
 
+@pytest.mark.extended
 def test_a_command_may_have_more_than_a_million_keys(server: Server) -> None:
     """SUNIONSTORE with over 2^20 keys reads the keys of every shard.
 

@@ -50,6 +50,8 @@ from tests.support.slots import SLOTS, slot
 from tests.support.snapshots import digest, load, save
 from tests.support.type_samples import LARGE, SAMPLES, SMALL, Command, Sample, expand
 
+pytestmark = pytest.mark.extended
+
 KEY = "key"
 PARTS_BYTES_MIN = 64 << 10
 

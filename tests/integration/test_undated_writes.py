@@ -12,6 +12,8 @@ from tests.support.durable import LOGGED, ours, started
 from tests.support.patience import until
 from tests.support.replicas import call
 
+pytestmark = pytest.mark.long
+
 DIRECTIVE = "aof-timestamp-enabled"
 
 

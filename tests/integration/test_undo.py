@@ -30,6 +30,8 @@ from tests.support.patience import until
 from tests.support.replicas import running
 from tests.support.servers import Configuration, free_ports
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 A, B = "a" * 40, "b" * 40
 EMPTY_RDB = b"REDIS0011\xff" + bytes(8)
 LATER_MS = 4_000_000_000_000

@@ -11,12 +11,15 @@ import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 from shardctl.lifecycle.upgrade import upgrade
 from tests.support import processes
 from tests.support.patience import until
 from tests.support.servers import ROOT, free_ports
+
+pytestmark = pytest.mark.extended
 
 
 @contextlib.contextmanager

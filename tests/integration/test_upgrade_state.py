@@ -20,6 +20,8 @@ from tests.support.replicas import call
 from tests.support.servers import Shardis
 from tests.support.shardctl import as_json
 
+pytestmark = pytest.mark.extended
+
 OK = b"+OK\r\n"
 
 

@@ -31,7 +31,7 @@ from tests.support.retrying import Retrying
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import as_json, command
 
-pytestmark = pytest.mark.fresh_interpreter
+pytestmark = [pytest.mark.extended, pytest.mark.fresh_interpreter]
 LOGGED = ("--appendonly", "yes")
 KEYS = 1000
 

@@ -27,7 +27,7 @@ from tests.support.resp_client import encode
 from tests.support.servers import free_port
 from tests.support.shardctl import as_json, shardctl
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 OK = b"+OK\r\n"
 VALUE = "x" * 10_000
 OF_THIS_MACHINE = "kernel", "disk", "fsync", "processes"  # a loaded machine can stall any process

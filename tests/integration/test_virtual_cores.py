@@ -17,7 +17,10 @@ from bench.macro.servers import ServerFailed
 from bench.macro.workloads import Workload
 from scripts import oracles
 
-pytestmark = pytest.mark.skipif(bool(virtual_cores.obstacle()), reason="needs virtual cores")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(bool(virtual_cores.obstacle()), reason="needs virtual cores"),
+]
 
 ROUND_TRIP_SECONDS = 100e-6
 CLOCK_MONOTONIC_COARSE = 6

@@ -12,6 +12,8 @@ import pytest
 from shardctl.diagnosis.checks.catalog import CHECKS
 from tests.meta.sources import ROOT
 
+pytestmark = pytest.mark.extended
+
 RULES = ROOT / "configs/prometheus-alerts.yml"
 HEALTHY = {
     "up": 1,

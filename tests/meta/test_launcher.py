@@ -20,6 +20,7 @@ from tests.support.servers import Shardis
 from tests.support.shardctl import shardctl
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.skipif("SHARDIS_TEST_WRAPPER" in os.environ, reason="a wrapper may prevent forks"),
 ]

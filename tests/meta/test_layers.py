@@ -18,6 +18,8 @@ import pytest
 
 from tests.meta.sources import PACKAGES, PROJECT, ROOT, modules, tracked
 
+pytestmark = pytest.mark.extended
+
 # The layers, lowest first. Packages in the same layer may import each other.
 ROOMS = (
     ("protocol", "actors"),

@@ -30,6 +30,8 @@ from scripts.extensions import SHARED_UTILITY
 from tests.meta.sources import PROJECT, ROOT, modules, tracked
 from tests.support.installing import install_packages
 
+pytestmark = pytest.mark.extended
+
 BUILD_SECONDS_MAX = 1800
 EXTENSIONS = [*modules(".pyx"), Path(*SHARED_UTILITY.split("."))]
 TRY = ROOT / "scripts" / "try_installed.py"

@@ -14,6 +14,8 @@ import pytest
 from scripts import oracles
 from tests.meta.sources import ROOT
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize(("options", "code"), [([], 0), (["--fail-on-skip", "-n1"], 1)])
 def test_a_missing_oracle_is_reported(options: list[str], code: int, tmp_path: Path) -> None:

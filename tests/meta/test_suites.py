@@ -1,24 +1,65 @@
-"""The assignment of tests to suites is up to date, and CI runs every suite."""
+"""Markers assign each test to one suite, and CI runs every suite."""
 
 from __future__ import annotations
 
-import fnmatch
 import itertools
+import os
 import re
+import subprocess
+import sys
+
+import pytest
 
 from tests.meta.sources import ROOT
-from tests.support.suites import EXTENDED, LONG, SAFETY, SAMPLES
+
+MIXED = """
+import pytest
+
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("error")]
+
+def test_plain(): pass
+
+@pytest.mark.sample
+def test_whole(): pass
+
+@pytest.mark.sample(shards=3)
+@pytest.mark.parametrize("shards", [1, 3])
+def test_some(shards): pass
+"""
 
 
-def is_stale(pattern):
-    files, _, tests = pattern.partition("::")
-    tests = tests.partition("[")[0]  # without its parameters
-    text = "".join(path.read_text() for path in (ROOT / "tests").glob(files))
-    return not fnmatch.filter(re.findall(r"^(?:def |class )?([tT]est\w+)", text, re.M), tests)
+def collect(folder, source, markers):
+    (folder / "test_file.py").write_text(source)
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.suites", "--collect-only", "-q"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return subprocess.run(
+        [*command, "-m", markers], cwd=folder, env=environment, capture_output=True, text=True
+    )
 
 
-def test_every_pattern_matches_a_test():
-    assert list(filter(is_stale, EXTENDED + SAFETY + LONG + SAMPLES)) == []
+@pytest.mark.parametrize(
+    ("markers", "expected"),
+    [
+        ("long and not slow", ["test_plain", "test_some[1]"]),
+        ("filterwarnings and not long", ["test_whole", "test_some[3]"]),
+    ],
+)
+def test_a_sample_inherits_all_markers_but_its_files_suite(tmp_path, markers, expected):
+    listed = collect(tmp_path, MIXED, markers).stdout
+    assert re.findall(r"^test_file.py::(.*)", listed, re.M) == expected
+
+
+@pytest.mark.parametrize(
+    ("marker", "error"),
+    [
+        ("pytest.mark.safety", "must also be extended or distributed"),
+        ("getattr(pytest.mark, 'long')", "make test-long would not collect"),
+    ],
+)
+def test_a_marker_that_would_misplace_a_test_is_refused(tmp_path, marker, error):
+    done = collect(tmp_path, f"import pytest\n@{marker}\ndef test_one(): pass\n", "")
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert error in done.stderr
 
 
 def test_ci_runs_each_test_that_is_not_slow_in_exactly_one_suite():

@@ -6,7 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.servers import ROOT
+
+pytestmark = pytest.mark.extended
 
 TESTS = """
 import sys

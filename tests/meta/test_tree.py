@@ -6,7 +6,11 @@ import ast
 import re
 from collections import Counter
 
+import pytest
+
 from tests.meta.sources import ROOT, modules, tracked
+
+pytestmark = pytest.mark.extended
 
 FILE_BYTES_MAX = 256 * 1024
 RESULT_BYTES_MAX = 1024 * 1024  # for benchmark results, which hold raw samples

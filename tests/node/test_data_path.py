@@ -25,6 +25,8 @@ from tests.support.resp_client import RespClient, encode
 from tests.support.shardctl import as_json, shardctl
 from tests.support.slots import slot
 
+pytestmark = pytest.mark.extended
+
 A, B = slot(b"a"), slot(b"b")
 GET = "return redis.call('GET', KEYS[1])"
 GET_ARG = "return redis.call('GET', ARGV[1])"

@@ -60,6 +60,7 @@ PROCESS_BYTES = 18 * MIB
 """The advice leaves this much for the replicator. Any new process may keep it."""
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.usefixtures("ours_only"),
     pytest.mark.fresh_interpreter,
     pytest.mark.skipif(

@@ -15,7 +15,7 @@ from tests.production.meters import MIB
 from tests.production.servers import production
 from tests.support import timings
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 VALUE_BYTES = int(os.environ.get("SHARDIS_VALUE_MB", "400")) * MIB
 LIMIT = 224 * MIB + 2 * VALUE_BYTES
 SETTINGS = {"shards": 1, "io-workers": 1, "save": "", "repl-diskless-sync-delay": 0}

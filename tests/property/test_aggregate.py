@@ -19,6 +19,8 @@ from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 from tests.support.aggregation import Shards, encode, named
 
+pytestmark = pytest.mark.long
+
 SCHEMA = b"""FT.CREATE index SCHEMA colour TAG name TAG SORTABLE n NUMERIC x NUMERIC body TEXT
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2""".split()
 ROUNDS = 20 if os.environ.get("SHARDIS_EXAMPLES") == "soak" else 1

@@ -17,6 +17,8 @@ from tests.support.aof_files import NOW_MS, AofFiles
 from tests.support.resp_client import encode
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Write:

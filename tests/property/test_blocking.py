@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -174,6 +175,7 @@ def owners() -> Iterator[int]:
         yield number * 2_654_435_761 % 2**40
 
 
+@pytest.mark.extended
 def test_a_million_deadlines_that_come_and_go_leave_nothing() -> None:
     keyspace = Keyspace(1)
     effects = Effects(keyspace)

@@ -17,6 +17,8 @@ from tests.support.rollbacks import enable_scripts
 from tests.support.shard import Shard
 from tests.support.snapshots import digest, load, save
 
+pytestmark = pytest.mark.long
+
 LONG_BYTES = 512 << 10
 LONG_KINDS = [name for name in KINDS if name != "tdigest"]  # which is compressed when it is saved
 HEAD, END = b"REDIS0011", b"\xff" + bytes(8)

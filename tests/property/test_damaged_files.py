@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.extended
+
 COUNT = int(os.environ.get("SHARDIS_DAMAGED_FILES", "1000"))
 SOAK_COUNT = int(os.environ.get("SHARDIS_DAMAGED_FILES", "250000"))
 FIRST = int(os.environ.get("SHARDIS_DAMAGED_FIRST", "0"))

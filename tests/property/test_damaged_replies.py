@@ -5,11 +5,14 @@ from __future__ import annotations
 import struct
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.envelopes import FORWARDS, PART_BLOCKED, PART_PARKED, Part, forward, replies
 from tests.support.rig import Rig, reply_to
+
+pytestmark = pytest.mark.extended
 
 INVALIDATIONS = 0xFFFFFFFE
 INVALIDATION = struct.Struct("=QQIIB7x")  # changed by, transaction, key length, clients, kind

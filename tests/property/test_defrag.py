@@ -13,6 +13,8 @@ from shards.keyspace.zone import Zone
 from tests.support.shard import Shard, Word
 from tests.support.snapshots import digest, load
 
+pytestmark = pytest.mark.long
+
 
 def write(rng: Random) -> list[Word]:
     key, other = (f"{{{rng.randrange(4)}}}" + "k" * rng.randrange(300) for _ in range(2))

@@ -14,6 +14,8 @@ from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.keyspace import Keyspace
 from tests.support.patience import until
 
+pytestmark = pytest.mark.long
+
 MIB = 1 << 20
 VALUE = b"v" * 1000
 START_MS = 1_700_000_000_000

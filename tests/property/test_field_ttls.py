@@ -26,6 +26,8 @@ from tests.support.shard import START_MS, Shard, Word
 from tests.support.sides import Pair
 from tests.support.snapshots import load, save
 
+pytestmark = pytest.mark.long
+
 Fields = dict[bytes, tuple[int, int]]  # value and deadline
 KEYS = (b"a", b"b", b"c")
 encodings = pytest.mark.parametrize("listpack_max", [0, 6, 512])

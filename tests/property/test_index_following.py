@@ -22,6 +22,8 @@ from tests.support.resp_client import parse
 from tests.support.rollbacks import OWNED, new_shard, run_script
 from tests.support.slots import slot
 
+pytestmark = pytest.mark.long
+
 KEYS = [b"%b%d" % (prefix, n) for prefix in (b"a:", b"a:b:", b"c:") for n in range(8)]
 DEFINITIONS = {
     b"wide": "PREFIX 2 a: c: SCHEMA n NUMERIC SORTABLE",

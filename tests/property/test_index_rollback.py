@@ -9,6 +9,8 @@ import pytest
 from shards.execution.undo.undo import Undo
 from tests.support.search import SearchShard
 
+pytestmark = pytest.mark.long
+
 CHANGES = [
     "FT.ALTER {index} SCHEMA ADD t TAG",
     "FT.ALTER {index} SCHEMA ADD t AS invalid NUMERIC",

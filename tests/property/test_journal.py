@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from persistence.commit.journal import Journal
+
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
 
 SIZE = 1024
 

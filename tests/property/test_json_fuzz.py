@@ -19,6 +19,8 @@ from tests.support.resp_client import bulk, parse
 from tests.support.shard import Shard
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 OK = b"+OK\r\n"
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 MODULE_ID = sum(ALPHABET.index(letter) << 58 - 6 * at for at, letter in enumerate("ReJSON-RL"))

@@ -12,6 +12,8 @@ from tests.support.resp_client import parse
 from tests.support.shard import Shard, call_in, run
 from tests.support.slots import SLOTS, slot
 
+pytestmark = pytest.mark.long
+
 INTERNAL_TRANSACTION = 4 | 16  # RUN_INTERNAL and RUN_TRANSACTION
 LONG_READ = INTERNAL_TRANSACTION | LOCKS | COMMIT | RELEASE | 4096  # with RUN_WAIT
 READER = 7

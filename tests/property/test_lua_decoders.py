@@ -10,12 +10,15 @@ import struct
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shards.execution.scripts.scripts import ShardScripts
 from tests.support.resp_client import Node, parse
 from tests.support.shard import Shard
+
+pytestmark = pytest.mark.extended
 
 LIMIT_BYTES = 16 << 20
 INTEGERS = st.integers(-(2**53), 2**53)

@@ -23,6 +23,8 @@ from tests.differential import machine
 from tests.property.test_undo import commands
 from tests.support.sides import Pair, Side
 
+pytestmark = pytest.mark.long
+
 FAMILIES = [family for family in machine.FAMILIES if family.name not in ("connection", "server")]
 TINY = {
     "hash-max-listpack-entries": 2,

@@ -2,11 +2,14 @@
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from protocol.errors import ProtocolError
 from protocol.resp import Scanner
+
+pytestmark = pytest.mark.long
 
 INLINE_BYTES_MAX = 40
 BULK_BYTES_MAX = 60

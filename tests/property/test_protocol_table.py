@@ -3,11 +3,14 @@
 import re
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from protocol.commands import Command, CommandTable, F, Keys, Place, Request, Response
 from protocol.table import UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, NativeTable
+
+pytestmark = pytest.mark.extended
 
 NO_FLAGS = F(0)
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -253,6 +254,7 @@ TestSets = SetMachine.TestCase
 TestSets.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40, deadline=None)
 
 
+@pytest.mark.long
 def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:
     context = new_executor(keyspace=Keyspace(random_seed=1)).runner.context
     view = SetView.open(context, b"s", write=True)
@@ -276,6 +278,7 @@ def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:
     view.check()
 
 
+@pytest.mark.long
 def test_each_member_is_as_likely_as_any_other() -> None:
     """Each of 30 members should be drawn about 1000 times, within five standard deviations."""
     for limits in ({}, {"set-max-listpack-entries": 0}):

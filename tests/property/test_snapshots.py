@@ -30,6 +30,8 @@ from tests.support.envelopes import RUN_MULTI
 from tests.support.shard import TABLE, Shard, run
 from tests.support.snapshots import digest, load, save
 
+pytestmark = pytest.mark.long
+
 TINY = 16  # tables with at least this many buckets are resized incrementally
 LARGE_SOON = {  # so that small collections already use the large encodings
     "hash-max-listpack-entries": 2,

@@ -39,6 +39,8 @@ from tests.support.shard import TABLE, Shard, run
 from tests.support.slots import slot
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 RANGES = [(0, 5461, 0), (5462, 10922, 1), (10923, 16383, 2)]
 
 

@@ -15,6 +15,8 @@ from shards.lane.context import Context, Settings
 from tests.support.invalidations import entries
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 Entry = tuple[int, int, int, bytes, list[int]]  # kind, changed by, transaction, key, clients
 KEY, BROADCAST, ALL = range(3)  # envelope.InvalidKind
 PORT = 0xFFFFFFFF

@@ -18,6 +18,8 @@ from tests.support.rollbacks import contents, new_shard, run_script
 from tests.support.shard import TABLE, Shard
 from tests.support.snapshots import digest, load
 
+pytestmark = pytest.mark.extended
+
 KEYS = ("zset", "hash", "set", "list", "other", "stream", "string")
 # {n}, {m}: any element's number. {few}: a small count. {key}, {key2}: any key.
 WRITES = """

@@ -19,6 +19,8 @@ from shards.modules.search.vectors.field import VectorIndex
 from shards.modules.search.vectors.params import ELEMENT_BYTES, METRICS, parse_params
 from tests.support.servers import ROOT
 
+pytestmark = pytest.mark.long
+
 
 class Countdown:
     def __init__(self, checks=10**9):

@@ -12,6 +12,8 @@ from tests.probes.zone import Blocks
 
 from shards.keyspace.zone import Zone
 
+pytestmark = pytest.mark.extended
+
 ZONE_BYTES = 1 << 20
 GIVEN_UP_BYTES = 1024 * 24  # after this many gaps in the range, a move takes the next one
 HAS_HEAP = "asan" not in os.environ.get("LD_PRELOAD", "")  # its allocator leaves a Zone empty

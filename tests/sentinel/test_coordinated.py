@@ -15,6 +15,7 @@ from tests.sentinel.fleet import Fleet
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 def test_the_servers_swap_roles_and_save_them():
     with Fleet() as fleet:
         old = fleet.add("redis")

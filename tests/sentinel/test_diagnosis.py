@@ -19,7 +19,7 @@ from tests.support.shardctl import as_json, shardctl
 pytestmark = pytest.mark.distributed
 
 
-@pytest.mark.parametrize("sentinel", ["ours", "theirs"])
+@pytest.mark.parametrize("sentinel", [pytest.param("ours", marks=pytest.mark.safety), "theirs"])
 def test_a_busy_group_has_no_finding_until_it_cannot_fail_over(sentinel):
     def write():
         with primary.client() as client:

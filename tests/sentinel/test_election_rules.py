@@ -15,6 +15,8 @@ from replication.election.rules import SKIPPED, Rule
 from tests.sentinel.electors import Trio
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def skip():

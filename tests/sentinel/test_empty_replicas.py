@@ -115,6 +115,7 @@ def test_the_priority_is_0_after_a_crash_has_emptied_the_replica():
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 def test_the_keys_of_a_shard_that_missed_the_count_are_counted_later():
     with running(shards=1) as replica:
         call(replica, "SET", "a", 1)
@@ -127,6 +128,7 @@ def test_the_keys_of_a_shard_that_missed_the_count_are_counted_later():
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 @pytest.mark.parametrize(
     ("kind", "server"), [("theirs", "shardis"), ("ours", "shardis"), ("ours", "redis")]
 )

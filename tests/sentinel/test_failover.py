@@ -17,6 +17,8 @@ from tests.support import certificates
 from tests.support.resp_client import RespClient
 from tests.support.servers import free_ports
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def fleet() -> Iterator[Fleet]:

@@ -18,6 +18,8 @@ from tests.sentinel.network import IP, Network
 from tests.sentinel.world import Redis, Sentinel, World
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 TICK_MS, LEASE_MS = 100, 3000
 UNKNOWN = 9999
 

@@ -27,7 +27,7 @@ from tests.support.patience import until
 from tests.support.servers import ROOT, free_ports
 from tests.support.shardctl import command
 
-pytestmark = [pytest.mark.distributed, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.distributed, pytest.mark.safety, pytest.mark.timeout(900)]
 LIBRARIES = "rq", "bullmq"
 RQ_BACKLOG_MAX = 20  # RQ forks for each job, so on a slow machine the producer would outrun it
 

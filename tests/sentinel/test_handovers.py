@@ -19,7 +19,7 @@ from tests.sentinel.recorded_group import Group, connect
 from tests.support import processes
 from tests.support.replicas import info
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 
 
 @pytest.fixture(scope="module")

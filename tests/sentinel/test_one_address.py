@@ -101,6 +101,7 @@ def demo(tmp_path, monkeypatch):
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 def test_no_write_is_lost_in_a_rolling_restart_and_no_confirmed_one_in_a_kill(demo):
     address = demo.first_port + 9
     set_timeouts(demo, 100_000, 100_000)  # a slow machine must not cause an unplanned failover
@@ -141,6 +142,7 @@ def test_no_write_is_lost_in_a_rolling_restart_and_no_confirmed_one_in_a_kill(de
 
 
 @pytest.mark.distributed
+@pytest.mark.safety
 @pytest.mark.skipif(not HAPROXY, reason="haproxy is not installed")
 def test_haproxy_with_the_manuals_configuration_follows_a_planned_failover(demo, tmp_path):
     address, config = free_ports(1), tmp_path / "haproxy.cfg"

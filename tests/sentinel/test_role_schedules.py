@@ -10,6 +10,8 @@ from sentinel.core.model import Stage
 from tests.sentinel.members import SWITCHING, UNKNOWN, WAITING, Deployment, request_failover
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(params=range(scaled(1, 30)))
 def world(request):

@@ -16,6 +16,8 @@ from tests.sentinel.fleet import PATIENCE_SECONDS, Fleet
 from tests.support.faulty_disk import FaultyDisk
 from tests.support.resp_client import encode
 
+pytestmark = pytest.mark.extended
+
 KEYS = [f"key:{number}" for number in range(100)]
 
 

@@ -58,6 +58,7 @@ def doctor(server):
     return " ".join(one["what"] for one in found["findings"])
 
 
+@pytest.mark.safety
 def test_changes_reach_every_member_and_survive_failures(fleet):
     common = *ON, "user app on >first ~* +@all", "slowlog-log-slower-than 0"
     group = Group(fleet, lines=[common, common, (*common, "hz 20")])

@@ -12,6 +12,8 @@ from sentinel.core.state import State
 from tests.sentinel.world import World
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 
 def inject_fault(world: World) -> None:
     rng, hosts = world.rng, list(world.hosts.values())

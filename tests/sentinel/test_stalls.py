@@ -15,7 +15,7 @@ from tests.support.processes import stopped
 from tests.support.replicas import info
 from tests.support.resp_client import encode
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 
 
 @pytest.fixture(scope="module")

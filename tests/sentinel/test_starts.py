@@ -15,7 +15,7 @@ from tests.sentinel.fleet import Fleet
 from tests.sentinel.groups import Group, wipe
 from tests.support.replicas import await_info, info
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 
 
 class NonlocalNetwork(Network):

@@ -53,6 +53,7 @@ def increment(group, server, expected):
     assert server.ask("GET n") == str(expected)
 
 
+@pytest.mark.safety
 def test_only_an_election_changes_the_primary(fleet):
     group = Group(fleet, lines=[ON] * 3)
     a, b, _ = await_active(group)
@@ -213,6 +214,7 @@ def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fl
     assert "Stopping for the election" not in primary.log(1000)
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("skipped", ["", "abstain"])
 def test_the_only_replica_with_a_write_is_awaited_unless_a_test_skips_that_rule(
     fleet, monkeypatch, skipped

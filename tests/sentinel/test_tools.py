@@ -17,7 +17,7 @@ from tests.support.migrations import migrate, shardctl
 from tests.support.replicas import info
 from tests.support.servers import free_ports
 
-pytestmark = pytest.mark.distributed
+pytestmark = [pytest.mark.distributed, pytest.mark.safety]
 
 
 def test_migrate_and_restore_into_a_group(tmp_path, monkeypatch):

@@ -18,6 +18,8 @@ from tests.serializability.registers import Access, violations
 from tests.support import timings
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.extended
+
 LARGE = 100_000
 
 

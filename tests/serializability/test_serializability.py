@@ -70,6 +70,7 @@ def name_of(case: tuple[Kind, bool]) -> str:
     return f"{getattr(kind, '__name__', kind)}-{'multi' if multi else 'single'}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shards", [1, 3])
 def test_keys_in_slices_sees_one_instant_also_during_a_resize(
     shards: int, own_server: Callable[..., Shardis], monkeypatch: pytest.MonkeyPatch
@@ -79,6 +80,7 @@ def test_keys_in_slices_sees_one_instant_also_during_a_resize(
     run_beside_a_resize(ManyOrNothing(shards=3, seed=SEED), own_server(shards=shards))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("shards", [1, 3])
 def test_a_series_query_in_slices_sees_one_instant_also_during_a_resize(
     shards: int, own_server: Callable[..., Shardis], monkeypatch: pytest.MonkeyPatch
@@ -107,6 +109,7 @@ def test_nothing_is_torn_lost_or_out_of_order(
     run_case(case, shards, server_pool.get(Configuration(shards=shards, workers=workers)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", CASES, ids=name_of)
 def test_nor_when_the_aof_makes_writes_commit_in_bundles(
     case: tuple[Kind, bool], server_pool: ServerPool

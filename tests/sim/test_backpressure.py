@@ -15,6 +15,8 @@ from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import bulk
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 CALM = Options(workers=1, clients=0, deaths=0, hang_ups=0)
 PAGE = b"p" * 50_000
 COUNT = 100
@@ -155,6 +157,7 @@ def test_a_little_unread_output_holds_nobody_back(count, waits):
     assert (direct(world, "GET", D) is None) == reader.session.has_backpressure == waits
 
 
+@pytest.mark.sample
 @pytest.mark.parametrize("unread_bytes_max", [None, 100_000], ids=["fresh", "queued on its keys"])
 def test_a_suspended_client_has_no_locks(unread_bytes_max):
     PRESSURE.state[0] = Level.AMPLE

@@ -20,6 +20,8 @@ from tests.sim.test_complexity import MeteredWorld, OneShard
 from tests.support.resp_client import parse
 from tests.support.shard import Shard
 
+pytestmark = pytest.mark.long
+
 SKETCH_BYTES = 12 << 10
 DAYS = keys_of_all_shards(33)[3:]
 RUN_ALL = """local replies = {}

@@ -12,6 +12,8 @@ from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards,
 from tests.sim.world import Options
 from tests.support.resp_client import encode, parse
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=60_000)
 DEADLY = replace(CALM, worker_deaths=4, hang_ups=4, stops=6)
 A, B, C, D, E, F = keys_of_all_shards(6)

@@ -19,6 +19,8 @@ from tests.sim.world import SHARDS, Options, SimShard, World
 from tests.support.resp_client import parse
 from tests.support.tokens import Tokens, calls_of
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0, workers=3, logged=True, may_order_events=False)
 STOPS = replace(CALM, stops=12, hang_ups=2)
 WORKER_CRASHES = replace(STOPS, worker_deaths=4)

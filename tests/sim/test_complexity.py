@@ -15,6 +15,8 @@ from tests.sim.world import World
 from tests.support.resp_client import parse
 from tests.support.shard import TABLE, new_executor
 
+pytestmark = pytest.mark.long
+
 MEMBERS = [b"m%0399d" % n for n in range(400)]
 BYTES_MAX = 30_000  # a fifth of a large value
 M = MEMBERS[0].decode()

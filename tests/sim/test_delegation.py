@@ -19,6 +19,8 @@ from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards,
 from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, direct, rest, together
 from tests.support.resp_client import encode, parse
 
+pytestmark = pytest.mark.long
+
 POP = "BLPOP", B, A, 0
 MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
 PUSH = "RPUSH", A, "job"

@@ -19,6 +19,8 @@ from tests.sim.world import SHARDS, Options, World, seeds
 from tests.support.resp_client import parse
 from tests.support.slots import SLOTS, slot
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0)
 KEYS = keys_of_all_shards(4)
 

@@ -17,6 +17,8 @@ from tests.sim.sharers import Sharer, calm_world, each_seed, live
 from tests.sim.test_batching import CALM, A, B, C, Connection, direct, rest, together
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 
 

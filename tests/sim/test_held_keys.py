@@ -9,8 +9,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.sim.sharers import Call, Lists, Sharer, keys_of_all_shards, live
 from tests.sim.world import Options, World, seeds
+
+pytestmark = pytest.mark.long
 
 OPTIONS = Options(clients=0, deaths=0, hang_ups=0)
 

@@ -13,6 +13,8 @@ from router.worker.batching import batch
 from tests.sim.sharers import Sharer, calm_world, live
 from tests.sim.test_batching import CALM, direct, stats
 
+pytestmark = pytest.mark.long
+
 ADD = """local id = redis.call('incr', KEYS[1]) redis.call('hset', 'q:job:' .. id, 'data', 'x')
 redis.call('xadd', KEYS[3], '*', 'added', id) return redis.call('lpush', KEYS[2], id)"""
 TAKE = """local id = redis.call('rpop', KEYS[1]) local job = redis.call('hgetall', 'q:job:' .. id)

@@ -27,6 +27,8 @@ from tests.sim.test_transactions import DEADLY, MORTAL, NARROW, STOPPING
 from tests.sim.world import SHARDS, Options, SimShard, World, seeds
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0)
 ONE_WORKER = replace(CALM, workers=1)
 KEYS = 6

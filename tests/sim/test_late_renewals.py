@@ -30,6 +30,8 @@ from tests.sim.test_shared_state import (
 )
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 PAIR = "MSETEX", 2, A, 1, C, 1, "PX", 500
 
 

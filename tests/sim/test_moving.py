@@ -24,6 +24,8 @@ from tests.sim.world import Options, SimShard, SimWorker, seeds
 from tests.support.slots import slot
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 CALM = Options(deaths=0, hang_ups=0)
 KEYS = keys_of_all_shards(9)
 

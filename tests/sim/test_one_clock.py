@@ -15,6 +15,8 @@ from tests.sim.test_order import as_script
 from tests.sim.world import Options
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 KEYS = [key.decode() for key in keys_of_all_shards(3)]
 CALM = Options(clients=0, deaths=0, hang_ups=0, may_order_events=False)
 MODES = ("lock-free", "logged", "stepwise", "shard ports", "replicated")

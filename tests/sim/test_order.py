@@ -15,6 +15,8 @@ from tests.sim.test_batching import A, B, C, Connection, D, rest, together
 from tests.sim.world import Options
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 KEYS = [key.decode() for key in keys_of_all_shards(5)]
 CALM = Options(workers=3, clients=0, deaths=0, hang_ups=0)
 WORLDS = {

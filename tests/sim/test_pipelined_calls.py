@@ -254,6 +254,7 @@ redis.call('rename', 's1', 's2')
 COPY_ALL = "for _, key in ipairs(KEYS) do redis.call('copy', 's2', key) end"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["worker", "shard"])
 @pytest.mark.parametrize("seed", range(scaled(1, 9)))
 def test_a_kill_at_every_hop_leaves_all_or_nothing(seed, victim, monkeypatch):

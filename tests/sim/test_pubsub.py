@@ -26,6 +26,8 @@ from tests.sim.world import Options, SimWorker, World
 from tests.support.resp_client import parse
 from tests.support.slots import SLOTS
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=60_000)
 ALONE = replace(CALM, workers=1)
 HANGING = replace(CALM, hang_ups=25)

@@ -14,6 +14,8 @@ from tests.sim.test_complexity import MeteredWorld, OneShard
 from tests.support.resp_client import encode, parse
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 
 class Pair:
     """Runs commands on a three-shard server and on a single reference shard, to compare them.

@@ -32,6 +32,8 @@ from tests.sim.world import Options, SimShard
 from tests.support.key_groups import random_groups
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0)
 NAMES = [pattern % (n % 3, n) for pattern in (b"q:%d:%d", b"user_%d_%d") for n in range(8)]
 FIXED = {name + b":fixed" for name in NAMES}

@@ -18,6 +18,8 @@ from tests.sim.world import World
 from tests.support.resp_client import encode, parse
 from tests.support.slots import slot
 
+pytestmark = pytest.mark.long
+
 DATA, COPY, READY = KEYS = keys_of_all_shards(3)
 VERSIONS = 40
 dependent = pytest.mark.parametrize("renames", [False, True], ids=["plain", "dependent"])

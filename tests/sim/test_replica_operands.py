@@ -16,6 +16,8 @@ from tests.sim.sharers import keys_of_all_shards
 from tests.sim.world import World
 from tests.support.resp_client import encode
 
+pytestmark = pytest.mark.long
+
 KEYS = keys_of_all_shards(12)
 MEMBERS = [b"%090d" % number for number in range(1000)]
 FILLS = {

@@ -28,7 +28,7 @@ WAIT: Call = "WAIT", 1, 0
 OK, ONE = b"+OK\r\n", b":1\r\n"
 SECOND_US = 1_000_000
 
-pytestmark = pytest.mark.parametrize("seed", seeds(scaled(2, 30)))
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("seed", seeds(scaled(2, 30)))]
 
 
 @pytest.fixture

@@ -21,6 +21,8 @@ from tests.sim.test_batching import stats
 from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=40_000)
 DEADLY = replace(CALM, worker_deaths=6, hang_ups=4)
 NARROW = replace(DEADLY, unread_bytes_max=200, shard_bytes_max=300, batch_bytes_kept_max=0, stops=8)

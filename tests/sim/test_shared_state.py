@@ -17,6 +17,8 @@ from tests.sim.test_pipelined_calls import ask, messages
 from tests.support.random_scripts import UNBATCHABLE
 from tests.support.resp_client import encode, parse
 
+pytestmark = pytest.mark.long
+
 WHERE = {
     "shard": ("", lambda key: (1, key)),
     "batch": ("", lambda key: (3, key, A, B)),

@@ -24,6 +24,8 @@ from tests.sim.network import Network
 from tests.sim.world import Options, Violation, World, seeds
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 CALM = Options(deaths=0, hang_ups=0)
 ROUGH = Options(deaths=5, hang_ups=3)
 NARROW = Options(unread_bytes_max=400, clients=10)

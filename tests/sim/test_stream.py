@@ -19,6 +19,8 @@ from tests.support.resp_client import encode
 from tests.support.slots import slot
 from tests.support.workload import LIBRARY, next_commands
 
+pytestmark = pytest.mark.long
+
 A, B, C, A2, B2, C2 = keys_of_all_shards(6)
 ROUGH = Options(deaths=0, worker_deaths=2, stops=6, hang_ups=2)
 

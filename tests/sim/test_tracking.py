@@ -19,6 +19,8 @@ from tests.support.resp_client import ReplySplitter, parse
 from tests.support.slots import slot
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0)
 ONE_WORKER = replace(CALM, workers=1)
 DYING = replace(CALM, deaths=2)

@@ -28,6 +28,8 @@ from tests.sim.sharers import (
 from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
 
+pytestmark = pytest.mark.long
+
 DEADLY = Options(clients=0, deaths=0, hang_ups=0, worker_deaths=6, span_us=40_000)
 # Regression for NARROW and TIGHT: keys stayed locked forever if a queue was full, or if a value
 # exceeded the size limit for client arguments.
@@ -184,6 +186,7 @@ def test_a_thousand_seeds() -> None:
                 raise AssertionError(f"seed {seed}, {options}") from error
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("broken", ["verdict", "journal"])
 def test_recovery_that_forgets_a_commit_is_noticed(broken: str, monkeypatch: Any) -> None:
     """Negative control: the checks must notice if recovery skips a dead worker's commits.

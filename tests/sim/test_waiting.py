@@ -10,6 +10,8 @@ from tests.sim.queues import push_and_wait
 from tests.sim.sharers import calm_world, each_seed
 from tests.sim.world import Options
 
+pytestmark = pytest.mark.long
+
 CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=60_000)
 HANGING = replace(CALM, hang_ups=25)
 NARROW = replace(

@@ -14,6 +14,8 @@ from tests.sim.test_move_targets import cost_of_reads
 from tests.support.resp_client import encode
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 KEYS = A, B, C, D, E, F  # A and D share a shard, as do B and E, and C and F
 UNDECLARED = "return redis.call('LRANGE', ARGV[1], 0, -1)"
 

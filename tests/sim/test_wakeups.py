@@ -13,6 +13,8 @@ import pytest
 from tests.sim.sharers import Sharer, calm_world, each_seed, live
 from tests.sim.test_batching import CALM, A, B, C, Connection, D, direct, rest, together
 
+pytestmark = pytest.mark.long
+
 PUSH = "return redis.call('RPUSH', KEYS[1], 'x')"
 POP = "return redis.call('LPOP', KEYS[1])"
 

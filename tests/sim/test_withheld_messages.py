@@ -16,6 +16,8 @@ from tests.sim.test_bundles import CALM, A, B, C, assert_noticed, skip_rule
 from tests.sim.test_publication_order import Client, settle, subscribers
 from tests.sim.world import World
 
+pytestmark = pytest.mark.long
+
 ROUGH = replace(CALM, stops=12, worker_deaths=1)
 
 

@@ -42,7 +42,7 @@ CI_SEEDS = {
     209465: "none yet: the policy resizes with the AOF, a replica, a follower and a full disk",
 }
 SEEDS = os.environ.get("SHARDIS_SWARM_SEEDS", "").replace(",", " ").split() or CI_SEEDS
-pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
+pytestmark = [pytest.mark.distributed, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 
 
 @pytest.mark.timeout(900)  # each wait has its own, much shorter limit

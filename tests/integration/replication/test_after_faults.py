@@ -21,7 +21,7 @@ from tests.support.replicas import (
 )
 from tests.support.resp_client import encode
 
-pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
+pytestmark = [pytest.mark.distributed, pytest.mark.safety, pytest.mark.usefixtures("ours_only")]
 OPTIONS = ("--health-grace-period", "1", "--appendonly", "yes")
 
 

@@ -11,6 +11,8 @@ from tests.support.replicas import OK, PATIENCE_SECONDS, call, follow, running
 from tests.support.resp_client import parse
 from tests.support.servers import Oracle, Server
 
+pytestmark = pytest.mark.long
+
 EVENTS = ("--notify-keyspace-events", "EAn")
 WRITES = """
     MSETNX a 1 b 2; RENAME a c; RENAMENX c a; COPY a c; COPY b c REPLACE; BITOP OR d a b;

@@ -24,6 +24,8 @@ from tests.support.replicas import (
 )
 from tests.support.resp_client import encode
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def pair():

@@ -44,7 +44,7 @@ BATCH = 100
 KEPT_SHARE_MIN = 0.6
 SPIN = "local stop = os.clock() + ARGV[1] while os.clock() < stop do end"
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 
 class Primary:

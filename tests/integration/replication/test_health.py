@@ -33,6 +33,8 @@ from tests.support.resp_client import encode
 from tests.support.servers import Shardis
 from tests.support.shardctl import shardctl
 
+pytestmark = pytest.mark.extended
+
 GRACE = ("--health-grace-period", "1")
 PONG = b"+PONG\r\n"
 KEYS = ("b", "a")  # on shards 0 and 1

@@ -11,6 +11,8 @@ from tests.support.replicas import OK, PATIENCE_SECONDS, PROMPT, await_info, cal
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration, Shardis
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 OPTIONS = ("--health-grace-period", "1", "--appendonly", "yes", "--appendfsync", "always")
 
 

@@ -27,6 +27,8 @@ from tests.support.replicas import (
 )
 from tests.support.servers import Shardis
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 FULL_DISK = f"write {errno.ENOSPC} appendonlydir\n"
 
 

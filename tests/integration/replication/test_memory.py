@@ -30,7 +30,7 @@ from tests.support.servers import Server
 SIZE = 48 << 20
 SAMPLE_SECONDS = 0.002
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("ours_only")]
 
 
 def resident_bytes(pids: list[int]) -> int:

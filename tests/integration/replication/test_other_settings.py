@@ -17,6 +17,8 @@ from tests.support.replicas import OK, await_sync, call, follow, full_syncs, run
 from tests.support.shard import TABLE
 from tests.support.type_samples import SAMPLES, SMALL, expand
 
+pytestmark = [pytest.mark.extended, pytest.mark.safety]
+
 # These decide whether the test can talk to the servers, or whether a client's write is accepted.
 OPERATIONAL = (
     *("requirepass", "master", "sentinel-", "dashboard-", "tls-", "min-", "repl", "sync-"),

@@ -1,6 +1,10 @@
 """A primary that reloads its own files must not replicate the loaded writes again."""
 
+import pytest
+
 from tests.support.replicas import OK, await_sync, call, follow, running
+
+pytestmark = pytest.mark.long
 
 
 def test_debug_loadaof_and_reload_leave_the_replica_alone():

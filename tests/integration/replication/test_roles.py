@@ -34,6 +34,8 @@ from tests.support.resp_client import encode
 from tests.support.servers import Oracle, Server, Shardis
 from tests.support.shardctl import as_json
 
+pytestmark = pytest.mark.extended
+
 AOF = ("--appendonly", "yes")
 SNAPSHOTS = ("--save", "3600 1")
 

@@ -28,6 +28,8 @@ from tests.support.replicas import (
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Oracle, Server, Shardis, free_port
 
+pytestmark = pytest.mark.extended
+
 DEFAULTS = (
     *("client-output-buffer-limit", "replica 256mb 64mb 60", "repl-timeout", "600"),
     *("min-replicas-to-write", "0", "min-replicas-max-lag", "600", "rdbcompression", "no"),

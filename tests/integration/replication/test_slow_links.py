@@ -16,6 +16,8 @@ from tests.support.processes import stopped
 from tests.support.replicas import OK, await_sync, call, full_syncs, info, running
 from tests.support.resp_client import encode
 
+pytestmark = pytest.mark.extended
+
 RATE = 2 << 20  # bytes per second
 SYNC = "--min-sync-replicas", "1", "--sync-replicas-timeout", "2000"
 FENCE = "--min-replicas-to-write", "1", "--min-replicas-max-lag", "2"
@@ -113,6 +115,7 @@ def test_a_writer_that_outruns_its_replica_is_slowed_down(pair, name, replies):
     assert full_syncs(primary) == 1
 
 
+@pytest.mark.safety
 def test_one_write_may_take_longer_than_every_limit(pair):
     primary, replica = pair
     with bystander(primary):

@@ -10,6 +10,8 @@ from tests.bus.fleet import OURS, Fleet, Member
 from tests.support.replicas import OK, await_info, call, crash, follow, info, running
 from tests.support.servers import Server, Shardis, free_port
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture(scope="module")
 def pair() -> Iterator[tuple[Shardis, Shardis]]:

@@ -19,7 +19,7 @@ from tests.support.resp_client import RespClient, encode, parse
 from tests.support.search import CREATE, add_documents, found, index_info, search, serialized_index
 from tests.support.servers import Oracle, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 OK = b"+OK\r\n"
 MEMORY = ("used_memory", "search_used_memory_indexes")
 EVERYTHING = (

@@ -7,6 +7,8 @@ import pytest
 from tests.support.datasets import ask
 from tests.support.servers import Configuration
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def client(server_pool):

@@ -12,6 +12,8 @@ from tests.support.migrations import run
 from tests.support.search import index_info
 from tests.support.servers import Configuration
 
+pytestmark = pytest.mark.long
+
 OK = b"+OK\r\n"
 DESCRIBING = ("FT.INFO i", "FT.INFO alias", "FT.EXPLAIN i x", "FT.EXPLAINCLI i x", "FT.ALIASLIST i")
 WHOLE_INDEX = (

@@ -10,7 +10,7 @@ from tests.support.replicas import call, info, restart, running
 from tests.support.search import CREATE, add_documents, found, index_info
 from tests.support.servers import ROOT, Shardis
 
-pytestmark = pytest.mark.usefixtures("ours_only")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 SLOW = ("FT.CREATE", "slow", "SCHEMA", "n", "AS", "endless", "TEXT")
 
 

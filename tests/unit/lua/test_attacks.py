@@ -11,6 +11,8 @@ import pytest
 from shards.execution.scripts.scripts import ShardScripts
 from tests.support.shard import Shard
 
+pytestmark = pytest.mark.long
+
 LIMIT_BYTES = 16 << 20
 MEMORY = b"not enough memory"
 STACK = b"stack overflow"

@@ -72,6 +72,7 @@ def loaded(directory):
     return [source.path for source in found]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", ["earlier save", "earlier release", "other server"])
 def test_every_mix_of_two_saves_loads_one_of_them_or_is_refused(tmp_path, first):
     old, new = tmp_path / "old", tmp_path / "new"

@@ -12,6 +12,8 @@ import pytest
 from scripts import extensions
 from tests.meta.sources import ROOT
 
+pytestmark = pytest.mark.extended
+
 SETUP = """
 import sys
 from setuptools import Extension, setup

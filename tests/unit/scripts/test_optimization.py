@@ -2,7 +2,11 @@
 
 import re
 
+import pytest
+
 from scripts import extensions, optimization
+
+pytestmark = pytest.mark.long
 
 SOURCE = """
 ADVICE = "call Py_INCREF(value) first"

@@ -22,9 +22,13 @@ from tests.support.soak import scaled
 MEMORY_BYTES_MAX = 3 << 30
 INT64_MAX = 2**63 - 1
 
-pytestmark = pytest.mark.skipif(
-    "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
-)
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.skipif(
+        "asan" in os.environ.get("LD_PRELOAD", ""),
+        reason="sanitizers take their own time and memory",
+    ),
+]
 
 
 def grow_and_shrink(names: list[str], count: int) -> None:

@@ -34,6 +34,7 @@ def configure():
     SEARCH.update(before)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", ["(%s @n:[1 1])", "(@n:[7 7] | %s)", "(%s red)", "(%s)"])
 @pytest.mark.parametrize("dialect", [1, 2])
 def test_filters_nest_as_deep_as_in_redis(shard, form, dialect):

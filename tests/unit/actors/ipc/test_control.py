@@ -55,6 +55,7 @@ async def close(*links: ControlLink) -> None:
     await asyncio.sleep(0)
 
 
+@pytest.mark.long
 @given(bodies=st.lists(VALUES, max_size=5), cuts=st.lists(st.integers(1, 9), min_size=1))
 def test_frames_survive_any_cuts(bodies: list[Any], cuts: list[int]) -> None:
     stream = b"".join(Frames.encode(REQUEST, at, body) for at, body in enumerate(bodies))

@@ -137,6 +137,7 @@ def prepare(directory: Path, origin: str) -> Path:
     return directory
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("copy", [True, False])
 @pytest.mark.parametrize("origin", ["saved", "imported", "released"])
 def test_a_killed_save_loads_the_committed_snapshot_or_a_backup(
@@ -161,6 +162,7 @@ def test_a_killed_save_loads_the_committed_snapshot_or_a_backup(
     assert not copy or value_in(data / NAME) == "new"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("origin", "winner"), [("saved", "backup"), ("released", "old")])
 def test_a_killed_start_keeps_the_winner_and_the_loser(
     tmp_path: Path, origin: str, winner: str
@@ -177,6 +179,7 @@ def test_a_killed_start_keeps_the_winner_and_the_loser(
     assert step > 3
 
 
+@pytest.mark.long
 def test_a_killed_save_of_one_shard_loads_either_snapshot(tmp_path: Path) -> None:
     for step in count(1):
         data = prepare(tmp_path / str(step), "saved")

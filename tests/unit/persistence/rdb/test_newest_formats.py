@@ -238,6 +238,7 @@ def damaged_records(draw):
     return parts
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [17, 81])
 def test_all_readers_agree_on_a_damaged_file(version):
     draw, shard, accepted = Random(version), Shard(), 0

@@ -646,6 +646,7 @@ WRONG = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("value", WRONG)
 @pytest.mark.parametrize("name", [*sorted(one.name for one in OWN), "databases"])
 def test_a_wrong_value_of_our_own_directives_is_a_line_at_the_start(name: str, value: str) -> None:

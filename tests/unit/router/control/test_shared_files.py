@@ -10,6 +10,8 @@ from router.control.group.shared_config import users
 from router.control.group.shared_config.ledger import Ledger
 from tests.unit.router.control.test_shared_state import FILE, Member, meet, roll, settle
 
+pytestmark = pytest.mark.long
+
 GUEST = FILE + "user guest on >g\ntimeout 7\n"
 
 

@@ -21,6 +21,8 @@ from tests.unit.router.control import test_shared_state, test_sharing
 from tests.unit.router.control.test_shared_state import FILE, meet, roll, settle
 from tests.unit.router.control.test_sharing import CALLER, STRICT, group
 
+pytestmark = pytest.mark.long
+
 COMMANDS = ["flushall", "flushdb", "keys", "sort", "swapdb", "lcs", "move", "copy", "dump"]
 APP = "user app on >p ~* +@all\n"
 

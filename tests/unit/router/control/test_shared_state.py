@@ -22,6 +22,8 @@ from router.control.group.shared_config.record import Record
 from router.control.group.shared_config.state import SharedState
 from router.table import full_table
 
+pytestmark = pytest.mark.long
+
 TABLE = full_table()
 FILE = "requirepass old\nmasterauth old\nuser app on >a1 ~* +get\nhz 20\n"
 

@@ -40,6 +40,8 @@ from shardctl.backup.point_in_time import Dataset
 from tests.support.backups import all_marks
 from tests.support.soak import scaled
 
+pytestmark = pytest.mark.long
+
 A, B, C = "a" * 40, "b" * 40, "c" * 40
 START, YEAR = 1_800_000_000, 365 * 86_400
 HELLO = encode([b"PUBLISH", b"__sentinel__:hello", b"10.0.0.1,26379,abc,0,main,10.0.0.2,6379,0"])

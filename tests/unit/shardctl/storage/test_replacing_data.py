@@ -21,6 +21,8 @@ from tests.support.rdb_writer import LIBRARY
 from tests.unit.persistence.aof.test_backup import ERA, NAME, A, B, C, logs
 from tests.unit.persistence.rdb.test_loader import sealed, string
 
+pytestmark = pytest.mark.long
+
 GOOD = sealed(string(b"key", b"value"))
 BAD = {
     "text": b"some notes",

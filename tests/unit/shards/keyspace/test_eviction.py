@@ -131,6 +131,7 @@ def test_keys_that_belong_to_another_shard_stay() -> None:
     assert keyspace.size(0) == keyspace.slot_size(0, slot) >= KEYS - 1
 
 
+@pytest.mark.extended
 def test_keys_go_from_a_table_too_large_for_its_buckets_to_know_their_home() -> None:
     keyspace, evictor = filled(b"allkeys-random")
     count = 3 << 18  # fills 2^20 buckets, the most that stored hash bits can address

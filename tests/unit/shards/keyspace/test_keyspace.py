@@ -429,6 +429,7 @@ def test_a_key_of_16_and_a_value_of_10_bytes_take_48_bytes(keyspace: Keyspace) -
     assert usage - 8 <= 40
 
 
+@pytest.mark.extended
 def test_a_slot_grows_and_shrinks_past_the_bits_that_a_bucket_knows() -> None:
     """A slot's hash table still works when it grows beyond 2^20 buckets and shrinks again.
 

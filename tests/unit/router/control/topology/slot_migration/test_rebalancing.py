@@ -18,6 +18,8 @@ from router.control.topology.slot_migration.rebalancing import (
     last_of,
 )
 
+pytestmark = pytest.mark.extended
+
 
 def test_it_begins_after_the_delay_and_ends_well_below_the_threshold() -> None:
     hysteresis = Hysteresis()
