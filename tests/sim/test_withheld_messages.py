@@ -17,6 +17,8 @@ from tests.sim.test_publication_order import Client, settle, subscribers
 from tests.sim.world import World
 from tests.support.resp_client import encode, parse
 
+pytestmark = pytest.mark.long
+
 ROUGH = replace(CALM, stops=12, worker_deaths=1)
 
 
