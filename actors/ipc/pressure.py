@@ -298,8 +298,8 @@ class Pressure:
         return free + self._external_bytes(_HELD) >= self.threshold(Level.HOLD_BACK)
 
     def _external_bytes(self, part: int) -> int:
-        clients = self._total(part, Holder.CLIENTS)
-        return clients + self._total(SLOW, Holder.COPIES, Holder.SNAPSHOTS)
+        copies = (self._total(one, Holder.COPIES, Holder.SNAPSHOTS) for one in (SLOW, STALLED))
+        return self._total(part, Holder.CLIENTS) + max(copies)
 
     def _process_bytes(self) -> int:
         return footprint.process_bytes(len(self._vitals.running()) - 1)
