@@ -176,7 +176,7 @@ def migrate(
     )
     _interrupt_on(signal.SIGTERM, signal.SIGHUP)
     try:
-        topology = migration.check(force=force, will_copy=bool(copy_config))
+        topology = migration.check(force=force, will_copy=bool(copy_config), is_final=only_check)
         if only_check:
             url = f"{'rediss://' * source.tls}{source}"
             report.say(f"To see whether it would be faster, run: shardctl assess --from {url}")
@@ -224,7 +224,7 @@ class Migration:
     _resumes: bool = False
     _run_ids: dict[Target, str] = field(default_factory=dict)  # the source's, at the check
 
-    def check(self, *, force: bool, will_copy: bool = False) -> Topology:
+    def check(self, *, force: bool, will_copy: bool = False, is_final: bool = False) -> Topology:
         # Imported lazily: they load the server's directives, which would slow other subcommands.
         from shardctl.migrate import module_settings, room
         from shardctl.migrate import settings as migrate_settings
@@ -271,7 +271,7 @@ class Migration:
                 self.differences = migrate_settings.differences(sources, target)
                 copied = {name: one[0] for name, one in self.differences.items() if will_copy}
                 findings += room.findings(
-                    sources, target, copied, is_scan=self.is_scan, force=force
+                    sources, target, copied, is_scan=self.is_scan, force=force, is_final=is_final
                 )
                 findings += migrate_settings.findings(self.differences, will_copy=will_copy)
                 findings += module_settings.findings(sources[0])

@@ -28,8 +28,13 @@ def findings(
     *,
     is_scan: bool,
     force: bool,
+    is_final: bool,
 ) -> Iterator[Finding]:
-    """`copied` has the settings that the target will get. The sizes are the source's."""
+    """`copied` has the settings that the target will get. `is_final`: no copy will be measured.
+
+    The sizes are the source's, and can be several times the target's. So they stop a migration
+    only if the attempt could get the target killed.
+    """
     room = _empty_room(target, copied)
     own = target.optional("CONFIG", "GET", COMPRESSION) or ["no"]
     compresses = copied.get(COMPRESSION, own[-1]) == "yes"
@@ -55,10 +60,12 @@ def findings(
             what = f"The target will evict about {human(evicted)} of the source's {human(used)}."
             yield risk(what, "To keep all keys, give the target more memory.")
         return
-    if force:
-        yield risk(problem, MORE_MEMORY)
+    advice = f"{MORE_MEMORY} The keys may take less there"
+    if not force and used > peak_max:
+        yield wrong(problem, f"{advice}; --force tries anyway.")
     else:
-        yield wrong(problem, f"{MORE_MEMORY} The keys may take less there; --force tries anyway.")
+        grade = wrong if is_final and not force else risk
+        yield grade(problem, f"{advice}, which a migration measures before the cutover.")
 
 
 def _empty_room(target: Server, copied: Mapping[str, str]) -> Room:

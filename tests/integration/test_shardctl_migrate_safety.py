@@ -286,8 +286,17 @@ def test_keys_that_cannot_be_evicted_must_fit(source, target, policy):
     run(source, "EXPIRE key:0 9000")
     limit(target, 1 << 20, policy)
     assert "that the target cannot evict" in migrate(source, target, "--check", code=1)
-    assert "exceeds the target's maxmemory" in migrate(source, target, "--yes", "--force", code=1)
+    assert "exceeds the target's maxmemory" in migrate(source, target, "--yes", code=1)
     assert (run(source, "SET a 2"), run(target, "DBSIZE")) == (b"OK", b"103")
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_keys_that_take_less_on_the_target_are_moved(source, target, mode):
+    run(source, "DEBUG POPULATE 100000")
+    limit(target, 7 << 20, "noeviction")
+    output = migrate(source, target, mode, "--yes")
+    assert "that the target cannot evict" in output
+    assert "Done." in output
 
 
 @pytest.mark.parametrize(
@@ -512,7 +521,7 @@ def test_scan_is_not_done_while_the_target_exceeds_maxmemory(source, target):
     run(target, "CONFIG SET maxmemory-policy noeviction")
     run(source, "DEBUG POPULATE 100 key 100000")
     run(source, "CONFIG SET maxmemory 5mb")
-    output = migrate(source, target, *SCAN, "--copy-config", "--force", code=1)
+    output = migrate(source, target, *SCAN, "--copy-config", code=1)
     assert "exceeds the target's maxmemory" in output
     run(target, "CONFIG SET maxmemory 0")
     assert "Done." in migrate(source, target, *SCAN)
