@@ -17,15 +17,24 @@ from pathlib import Path
 from protocol.command_info import categories_of
 from protocol.commands import Command, F, Place
 from protocol.introspection.command_docs import Argument, Docs, docs_of
-from router.config.directives import BY_NAME, DIRECTIVES, LINES_ONLY, OWN, Directive, Mark
+from router.config.directives import (
+    BY_NAME,
+    DIRECTIVES,
+    LINES_ONLY,
+    NOT_ACTED_ON,
+    OWN,
+    Directive,
+    Mark,
+)
 from router.config.kinds import INT_MAX, Bool, Choice, Integer
-from router.config.no_effect import NOT_ACTED_ON
-from scripts.reference.declarations import ROW, documented_commands
+from scripts.reference.declarations import documented_commands
+from scripts.reference.directives import descriptions
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
 DEPLOY = ROOT / "deploy" / "README.md"
 COMMAND_CELL = re.compile(r"^\| `([^`]+)` \|", re.MULTILINE)
+ROW = re.compile(r"^\| `([a-z0-9_-]+)` \|.*$", re.MULTILINE)
 UPWARDS = re.compile(r"\[([^\]]+)\]\((\.\./[^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$")
 SETTING = re.compile(r"^(?:# )?([a-z][a-z_-]+) (?!.*[.:;]$).*$")
@@ -84,9 +93,8 @@ def quoted(text: str, folder: str) -> str:
 
 
 def summaries() -> dict[str, str]:
-    """Return each directive's summary from docs/reference/directives.md."""
-    text = (DOCS / "reference" / "directives.md").read_text()
-    return dict(ROW.findall(quoted(text, "reference")))
+    """Return each directive's description, with its links adjusted for the directive's page."""
+    return {one.name: quoted(one.text, "reference") for one in descriptions()}
 
 
 def naming(command: str) -> re.Pattern[str]:
@@ -167,7 +175,7 @@ def values(directive: Directive) -> str:
 def directive_page(directive: Directive, summary: str, explanation: str) -> Iterator[str]:
     """Yield the Markdown lines of a config directive's page.
 
-    `summary` comes from docs/reference/directives.md, and `explanation` from configs/shardis.conf.
+    `summary` comes from the directive's row, and `explanation` from configs/shardis.conf.
     """
     yield from (f"# {directive.name}", "", summary, "")
     pending = NOT_ACTED_ON.get(directive.name)

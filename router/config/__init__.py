@@ -3,9 +3,9 @@
     kinds           value types: how values are parsed, displayed and written to a file
     key_groups      parses `key-group`, whose rules give keys an implied hash tag by prefix
     endpoints       parses HOST:PORT lists, and checks the sentinel directives for conflicts
-    directives      the table: every directive of Redis 7.2, some newer ones, and our own
+    directives      the table: each directive with its type, default, scope and description
     image           which of our container images the server runs in
-    no_effect       directives without effect, and whether they are rejected
+    no_effect       why a directive has no effect, and whether it is rejected
     scopes          which directives the servers of a sentinel group share
     newer           aliases and unimplemented directives of Redis 7.4, Redis 8 and Valkey
     module_options  maps `loadmodule` and FT.CONFIG options to directives
@@ -32,9 +32,16 @@ All processes see the changes in the same order. `changes` has every directive t
 named, even if its value is the same as before. Applying a value must therefore be idempotent.
 """
 
-from router.config.directives import BY_NAME, DIRECTIVES, Directive, Mark, is_sensitive, lookup
+from router.config.directives import (
+    BY_NAME,
+    DIRECTIVES,
+    NOT_ACTED_ON,
+    Directive,
+    Mark,
+    is_sensitive,
+    lookup,
+)
 from router.config.kinds import ValueRefused
-from router.config.no_effect import NOT_ACTED_ON
 from router.config.reader import ConfigError, FileUnreadable
 from router.config.values import Config, SetError, set_failed
 

@@ -22,6 +22,7 @@ from router.config.directives import (
     DIRECTIVES,
     FORGOTTEN,
     LINES_ONLY,
+    NOT_ACTED_ON,
     OWN,
     Directive,
     Mark,
@@ -32,7 +33,6 @@ from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
 from router.config.module_options import MODULE_DIRECTIVES_WITHOUT_EFFECT, directives_in
 from router.config.newer import ALIASES, ALIASES_74, KINDS_74, SUBSTITUTES, WITHOUT_EFFECT
-from router.config.no_effect import NOT_ACTED_ON
 from router.config.reader import ConfigError, read_lines, source_text, suggestion
 from router.config.rewriter import (
     REGENERATED,

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from scripts.reference import declarations, info, metrics, tool
+from scripts.reference import declarations, directives, info, metrics, tool
 
 FOLDER = Path(__file__).parents[2] / "docs" / "reference"
 
@@ -12,7 +12,7 @@ def pages() -> dict[Path, str]:
     sample = info.sample()
     lines = {
         "commands.md": declarations.command_lines(),
-        "directives.md": declarations.directive_lines((FOLDER / "directives.md").read_text()),
+        "directives.md": directives.lines(),
         "shardctl.md": tool.lines(),
         "info.md": info.lines(sample),
         "metrics.md": metrics.lines(sample),

@@ -2,7 +2,7 @@
 
 Most tests compare a running redis-server with our `Config` class, without starting shardis. They
 make the class accept the unimplemented settings that it normally rejects
-(router/config/no_effect.py). With Redis 7.0, they skip whatever changed in 7.2.
+(NOT_ACTED_ON). With Redis 7.0, they skip whatever changed in 7.2.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from protocol.commands import F
 from router.config.directives import BY_NAME, DIRECTIVES, LINES_ONLY
 from router.table import full_table
 from scripts import site
-from scripts.reference import fields
+from scripts.reference import directives, example_config, fields
 from scripts.reference import pages as reference
 from shardctl.main import main as shardctl
 from tests.meta.sources import ROOT, tracked
@@ -155,6 +155,35 @@ def test_the_reference_is_current() -> None:
     assert set(pages) <= listed == set(reference.FOLDER.iterdir())
     for path, text in pages.items():
         assert path.read_text() == text, "run: make reference"
+
+
+def test_the_example_config_is_current() -> None:
+    text = example_config.PATH.read_text()
+    assert example_config.completed(text) == text, "run: make reference"
+
+
+def test_the_example_config_gains_a_directive_that_it_omits() -> None:
+    by_hand = example_config.PATH.read_text().replace('\ncache-databases ""\n', "\n")
+    text = example_config.completed(by_hand)
+    entry = '\n# A policy and the only databases that it evicts from.\ncache-databases ""\n'
+    assert entry in text.partition(example_config.HEADING)[2]
+    assert example_config.completed(text) == text
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "error"),
+    [
+        ("    #: Server certificate.\n", "", "add a #: comment above tls-cert-file"),
+        ("#: ## Timers", "#: ## Clocks", "section 'Clocks' is not one of"),
+    ],
+)
+def test_a_directive_needs_a_description_and_a_section(old, new, error, tmp_path, monkeypatch):
+    (source := tmp_path / "directives.py").write_text(
+        directives.SOURCE.read_text().replace(old, new)
+    )
+    monkeypatch.setattr(directives, "SOURCE", source)
+    with pytest.raises(ValueError, match=error):
+        directives.descriptions()
 
 
 def source_of(*folders: str) -> str:

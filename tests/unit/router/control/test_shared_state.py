@@ -111,7 +111,7 @@ def roll(members, text):
 
 def test_every_directive_is_shared_or_local():
     mutable = {one.name for one in DIRECTIVES if Mark.IMMUTABLE not in one.marks}
-    assert mutable - scopes.SHARED - scopes.LOCAL == set(), "list them in router/config/scopes.py"
+    assert mutable - scopes.SHARED - scopes.LOCAL == set(), "mark their rows SHARED or LOCAL"
     assert mutable >= scopes.SHARED | scopes.LOCAL
     assert not scopes.SHARED & (scopes.LOCAL | scopes.COMPARED)
     assert scopes.OVERRIDES <= scopes.SHARED
