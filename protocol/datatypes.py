@@ -14,7 +14,7 @@ class DataTypeInfo:
     """
 
     number: int
-    """The in-memory type tag, which is never persisted. Below 16; module types start at 7."""
+    """The in-memory type tag, which is never persisted. Below 16."""
     name: str
     """The type's name in TYPE and SCAN.
 

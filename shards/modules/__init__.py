@@ -1,45 +1,26 @@
 """Implements built-in equivalents of Redis's modules, such as JSON and search, one folder each.
 
-Every server process imports each folder's `commands.py`, so that file must import third-party
-libraries lazily.
+Every server process imports each folder's `commands.py` and `*_commands.py`, so those files must
+import third-party libraries lazily.
 """
 
+from fnmatch import fnmatchcase
+from importlib import import_module
+from pkgutil import iter_modules
 from types import ModuleType
 
-from shards.modules.bloom import commands as bloom
-from shards.modules.cms import commands as cms
-from shards.modules.cuckoo import commands as cuckoo
-from shards.modules.json import commands as json
-from shards.modules.json import query_commands as json_queries
-from shards.modules.json import update_commands as json_updates
-from shards.modules.search import admin_commands as search_admin
-from shards.modules.search import aggregate_commands as search_aggregate
-from shards.modules.search import commands as search
-from shards.modules.search import inspect_commands as search_inspect
-from shards.modules.suggestions import commands as suggestions
-from shards.modules.tdigest import commands as tdigest
-from shards.modules.timeseries import commands as timeseries
-from shards.modules.timeseries import query_commands as timeseries_queries
-from shards.modules.timeseries import rule_commands as timeseries_rules
-from shards.modules.topk import commands as topk
-from shards.modules.vectorset import commands as vectorset
 
-FAMILIES: tuple[ModuleType, ...] = (
-    bloom,
-    cuckoo,
-    cms,
-    topk,
-    tdigest,
-    suggestions,
-    json,
-    json_queries,
-    json_updates,
-    search,
-    search_admin,
-    search_aggregate,
-    search_inspect,
-    timeseries,
-    timeseries_queries,
-    timeseries_rules,
-    vectorset,
-)
+def import_from_folders(pattern: str) -> tuple[ModuleType, ...]:
+    """Import the modules in this package's folders whose names match a glob pattern."""
+    folders = (
+        import_module(one.name) for one in iter_modules(__path__, f"{__name__}.") if one.ispkg
+    )
+    return tuple(
+        import_module(f"{folder.__name__}.{module.name}")
+        for folder in folders
+        for module in iter_modules(folder.__path__)
+        if fnmatchcase(module.name, pattern)
+    )
+
+
+FAMILIES: tuple[ModuleType, ...] = import_from_folders("*commands")

@@ -4,28 +4,18 @@ from __future__ import annotations
 
 from shards.commands import native as core
 from shards.lane.handler import NativeLane
+from shards.modules import import_from_folders
 from shards.modules.bloom import filter as bloom
-from shards.modules.cms import native as cms
-from shards.modules.cuckoo import native as cuckoo
-from shards.modules.json import native as json
-from shards.modules.suggestions import native as suggestions
-from shards.modules.tdigest import native as tdigest
 from shards.modules.timeseries import datatype as _  # noqa: F401 - registers the type
 from shards.modules.timeseries import reads as timeseries_reads
 from shards.modules.timeseries import writes as timeseries_writes
-from shards.modules.topk import native as topk
 from shards.modules.vectorset import reads as vectorset_reads
 from shards.modules.vectorset import writes as vectorset_writes
 
 LANES = (
     core,
+    *import_from_folders("native"),
     bloom,
-    cuckoo,
-    cms,
-    topk,
-    tdigest,
-    suggestions,
-    json,
     timeseries_reads,
     timeseries_writes,
     vectorset_reads,

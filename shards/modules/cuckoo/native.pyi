@@ -1,3 +1,0 @@
-from shards.lane.handler import NativeLane
-
-def register(lane: NativeLane) -> None: ...
