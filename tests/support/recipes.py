@@ -79,8 +79,11 @@ def with_entry(source: str, variable: str, entry: str) -> str:
     closing = lines[literal.end_lineno - 1]
     is_text = closing.strip() == '"""'
     assert is_text or closing.strip() in ")]}", f"{variable} does not close on a line of its own"
-    indent = "" if is_text else " " * (len(closing) - len(closing.lstrip()) + 4)
-    lines.insert(literal.end_lineno - 1, textwrap.indent(entry.rstrip() + "\n", indent))
+    if not is_text:
+        entry = textwrap.indent(
+            f"{entry.rstrip()},", " " * (len(closing) - len(closing.lstrip()) + 4)
+        )
+    lines.insert(literal.end_lineno - 1, entry + "\n")
     return "".join(lines)
 
 
