@@ -21,6 +21,7 @@ from protocol.errors import OVERSIZE_REPLY, CommandError
 from protocol.run_flags import REPLY_OFF
 from protocol.settings.transit import transit_budget
 from protocol.table import NativeTable
+from router.common.paths import PathCounters, RequestPath
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
 from router.worker.blocking.handover import Handover
@@ -92,6 +93,7 @@ class Host(Barriers):
         self.databases = int(settings["databases"])
         super().__init__(loop)
         self.dispatcher = dispatcher or WorkerDispatcher(table, shard_count)
+        self.paths = PathCounters()
         self.dispatcher.host = self
         self.dispatcher.debugs = True
         self.reactor = Reactor(self.dispatcher, self.accept)
@@ -136,6 +138,7 @@ class Host(Barriers):
             tracking=self.tracking,
             barriers=self.barriers,
             long_merges=LongMerges(),
+            paths=self.paths,
         )
         self.linked_appends = LinkedAppends(self.services)
 
@@ -412,11 +415,14 @@ class Host(Barriers):
 
     async def _ask_shards(self, shards: Shards, command: Command, args: list[bytes]) -> bytes:
         if command.name == "EXEC":
+            self.paths.count(RequestPath.PIPELINED_EXEC)
             async with isolated(self.control, self.clients, shards.session):
                 return await execute(shards, args, self.scripts.run_in_block)
         if is_debugged(shards.session, command):
+            self.paths.count(RequestPath.PIPELINED_SCRIPT)
             return await debug(shards, command, args, self.new_interpreter)
         if F.NO_MANDATORY_KEYS in command.flags:
+            self.paths.count(RequestPath.PIPELINED_SCRIPT)
             return await self.scripts.run(shards, command, args)
         return await run_multi_shard(shards, command, args)
 

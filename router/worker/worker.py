@@ -375,6 +375,7 @@ class Worker(Host):
                 reset_link_stats()
                 reset_scan_stats()
                 self.batcher.reset_stats()
+                self.paths.reset_stats()
                 if self.holding is not None:
                     self.holding.reset_stats()
             case "histograms":
@@ -538,6 +539,7 @@ class Worker(Host):
             "blocked_clients": self.blocked.count + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,
+            **self.paths.stats,
             "cross_shard": self.coordinator.commands,
             "cross_keys": self.sampler.top(),
             "cross_samples": self.sampler.prefixes.samples(),

@@ -121,6 +121,24 @@ ALWAYS = {
             "not counted."
         ),
         "link_reads": "The system calls that read those messages.",
+        "path_fan_out": (
+            "Keyless commands that ran on the shards without locks. The `path_` fields count "
+            "cross-shard requests by [how they ran](../internals/transactions.md#paths)."
+        ),
+        "path_summary": "`PFCOUNT` calls that merged one summary from each shard.",
+        "path_lock_free_read": "Reads that took no locks.",
+        "path_one_phase": "Writes sent as a one-phase commit.",
+        "path_bundle": "Requests that joined a [bundle](../develop/transactions.md#bundles).",
+        "path_two_phase": "Requests that were split by shard in advance, and took locks.",
+        "path_series_batch": "Commands on time series with compaction rules that ran in a batch.",
+        "path_wait": "Blocking commands that ran outside a batch, whether or not they blocked.",
+        "path_delegated_wait": "How many of those a shard served directly after a push.",
+        "path_pipelined_exec": "`EXEC` calls that a worker ran command by command.",
+        "path_pipelined_script": "Scripts that ran in a worker, other than those in an `EXEC`.",
+        "path_own_locking": "`MIGRATE` and `DEBUG` calls that a worker ran.",
+        "path_locked_fan_out": "Attempts to run a keyless command under locks.",
+        "path_series_plan": "Attempts to run an unbatched command on series with compaction rules.",
+        "path_stepwise_plan": "Attempts to run any other command in steps, under locks.",
     },
     "shardlatency": {
         "shardN_latency_usec": "A histogram of non-cumulative `upper bound=calls` buckets."

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
+from router.common.paths import PathCounters
 from router.table import full_table
 from router.worker.dispatch.confinement import Confinement
 from router.worker.dispatch.dispatch import WorkerDispatcher
@@ -112,6 +113,7 @@ class Rig:
         self.dispatcher.host = self
         self.script_homes: dict[int, Any] = {}
         self.pipeline_waits = 0
+        self.paths = PathCounters()
         self.confinement = Confinement(TABLE)
         self.reactor = Reactor(self.dispatcher, lambda connection, peer: (1, "", ""))
         self.barriers: list[tuple[Any, Command, list[bytes]]] = []

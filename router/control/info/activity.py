@@ -7,6 +7,7 @@ from collections import Counter
 from protocol.commands import CommandTable, Place
 from protocol.introspection.error_stats import OVERFLOW, log_overflow
 from router.common.info import Fields
+from router.common.paths import PATH_FIELDS
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.snapshots.saving import Saver
@@ -182,6 +183,7 @@ def batching(figures: Figures) -> Fields:
         ("batch_usec", total(figures.workers, "batch_us")),
         ("link_messages", total(figures.processes, "link_messages")),
         ("link_reads", total(figures.processes, "link_reads")),
+        *((name, total(figures.workers, name)) for name in PATH_FIELDS),
     ]
 
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.system.process_stats import processor_seconds, resident_bytes
+from router.common.paths import PATH_FIELDS
 from router.control.stats.stats import merged_commands, merged_errors, merged_histograms
 from router.control.supervisor.child import Child
 
@@ -23,6 +24,7 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("total_connections", "rejected_connections", "failed_handshakes", "evicted_clients"),
     *("input_bytes", "output_bytes", "reads", "writes", "cycles", "cycle_us"),
     *("cross_shard", "dependent", "batches", "batched", "batch_us"),
+    *PATH_FIELDS,
     *("link_messages", "link_reads", "evicted_scripts"),
     *("query_limit_disconnections", "output_limit_disconnections"),
     *("held_replies", "held_us", "held_timeouts"),

@@ -152,7 +152,7 @@ class SurveyFigures(TypedDict):
 
 
 class WorkerStats(ProcessStats, ClientStats, total=False):
-    """The stats of one worker."""
+    """The stats of one worker. It also reports the PATH_FIELDS of router/common/paths.py."""
 
     cron_us: int  # periodic work
     hits: int  # keyspace hits of SCAN with TYPE: see protocol.scan_pages

@@ -18,6 +18,7 @@ from contextlib import suppress
 
 from protocol.commands import F
 from protocol.errors import UNBLOCKED, CommandError
+from router.common.paths import RequestPath
 from router.worker.blocking.attempts import attempt
 from router.worker.blocking.fences import Fences
 from router.worker.blocking.timeouts import Timeouts
@@ -526,6 +527,7 @@ cdef class BlockedClients:
             False, False, session.database, session.resp, session.permissions.number, session.id,
             session.run_flags & RUN_NO_TOUCH, session.tracks and not wait.takes)
         wait.begin()
+        self.host.paths.count(RequestPath.WAIT)
         self.waits[wait.id] = self.by_session[session] = wait
         try:
             wait.parse()
@@ -579,6 +581,7 @@ cdef class BlockedClients:
     def served(self, int32_t shard, id, bytes reply not None):
         """A shard has completed a delegated command."""
         cdef Wait wait = self.waits[id]
+        self.host.paths.count(RequestPath.DELEGATED_WAIT)
         wait.shards.remove(shard)
         wait.end_delegation(wait.shards)
         wait.shards = []

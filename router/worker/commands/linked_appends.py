@@ -20,6 +20,7 @@ from typing import Final
 from actors.ipc.pressure import PRESSURE
 from protocol.commands import Command, F
 from protocol.strategies import Exchange
+from router.common.paths import RequestPath
 from router.worker.commands.multi_shard import run_rounds
 from router.worker.dispatch.appends import peek_appends, skip_appends
 from router.worker.transactions.merge import is_error, items
@@ -180,6 +181,7 @@ class LinkedAppends:
 
     async def _run(self, members: list[Member]) -> None:
         calls = [call for member in members for call in member.calls]
+        self._services.paths.count(RequestPath.SERIES_BATCH, len(calls))
         started = time.perf_counter_ns()
         try:
             replies = iter(await self._transact(members[0].session, calls))

@@ -16,6 +16,7 @@ from protocol.merges import merge_fan_out
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
 from protocol.strategies import Exchange, FanOut, PerStream
+from router.common.paths import RequestPath
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import run_plan
 from router.worker.transactions.async_transaction import EXCLUSIVE
@@ -72,15 +73,20 @@ async def run_nested(shards: Shards, command: Command, args: list[bytes]) -> byt
 
 
 async def run_command(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    paths = shards.services.paths
     if command.name in TAKE_OWN_LOCKS:
+        paths.count(RequestPath.OWN_LOCKING)
         return await TAKE_OWN_LOCKS[command.name](shards, args)
     if command.place is Place.FANOUT:
+        paths.count(RequestPath.LOCKED_FAN_OUT)
         return await fan_out(shards, command, args)
     keys = shards.keys(command, args)
     if not keys:  # a pub/sub message, or invalid arguments
         return await shards.run(min(shards.transaction.locks, default=0), args)
     if follows_links(shards, command, args):
+        paths.count(RequestPath.SERIES_PLAN)
         return await run_linked(shards, command, args, partial(run_keyed, shards, command, args))
+    paths.count(RequestPath.STEPWISE_PLAN)
     return await run_keyed(shards, command, args)
 
 

@@ -6,9 +6,11 @@ from persistence.commit.debts import release_command
 from protocol.commands import F, Response
 from protocol.errors import LOADING
 from protocol.strategies import Compute, PerKey
+from router.common.paths import RequestPath
 from router.worker.dispatch.reply_merging import EnvelopeError
 
 cimport cython
+from cpython.array cimport array
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr, memset
@@ -98,6 +100,13 @@ cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_NEVER_FOLLOW = (
     F.BLOCKING | F.NO_MANDATORY_KEYS | F.PUBSUB | F.LINKED | F.INTERNAL)
 
+cdef uint8_t PATH_FAN_OUT = RequestPath.FAN_OUT
+cdef uint8_t PATH_SUMMARY = RequestPath.SUMMARY
+cdef uint8_t PATH_LOCK_FREE_READ = RequestPath.LOCK_FREE_READ
+cdef uint8_t PATH_ONE_PHASE = RequestPath.ONE_PHASE
+cdef uint8_t PATH_BUNDLE = RequestPath.BUNDLE
+cdef uint8_t PATH_TWO_PHASE = RequestPath.TWO_PHASE
+
 cdef dict POLICIES = {
     Response.DEFAULT: POLICY_INTERLEAVE,
     Response.AGG_SUM: POLICY_SUM,
@@ -151,6 +160,7 @@ cdef class Coordination(MergedRequest):
     cdef uint32_t key_step
     cdef Span shared                # what all shards get after the last key, or before streams
     cdef uint32_t shared_count
+    cdef array path_counts          # the host's PathCounters.counts
 
     def __dealloc__(self):
         self.trim()
@@ -386,10 +396,23 @@ cdef class Coordination(MergedRequest):
             return self.join_bundle(session)
         self.journaled = room == ROOM_NOW
         seal_before(coordinator.bundler, session)
+        self.count_path(self.unbundled_path(locks))
         self.launch(locks)
         if unlikely(self.is_planned and self.plan.stops or self.policy == POLICY_SUMMARY):
             await_replies(session)
         return TAKEN
+
+    cdef inline uint8_t unbundled_path(self, bint locks) noexcept:
+        if locks:
+            return PATH_TWO_PHASE
+        if self.policy == POLICY_FAN_OUT:
+            return PATH_FAN_OUT
+        if self.policy == POLICY_SUMMARY:
+            return PATH_SUMMARY
+        return PATH_ONE_PHASE if self.writes else PATH_LOCK_FREE_READ
+
+    cdef inline void count_path(self, uint8_t path) noexcept:
+        self.path_counts.data.as_ulonglongs[path] += 1
 
     cdef int open(self, Session session, const char *raw, size_t length) except -1:
         """Leave the pool, and take a place in the client's ring."""
@@ -456,6 +479,7 @@ cdef class Coordination(MergedRequest):
         cdef CommandQueue commands
         cdef SharedCommand only = SharedCommand(0, 0)
         cdef size_t length
+        self.count_path(PATH_BUNDLE)
         bundler.join(self, session, not (self.writes and self.count > 1))
         self.phase = PHASE_ONLY
         cdef RunHeader run = self.run
@@ -898,6 +922,7 @@ cdef Coordination admit(Coordinator coordinator, Session session, uint8_t policy
         transaction.coordinator = coordinator
         transaction.batches = coordinator.batches
         transaction.planner, transaction.spreader = coordinator.planner, coordinator.spreader
+        transaction.path_counts = coordinator.batches.host.paths.counts
         transaction.serial = COUNTER_START
         transaction.phase = PHASE_IDLE
         transaction.slot = coordinator.batches.take_slot()

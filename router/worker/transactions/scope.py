@@ -16,6 +16,7 @@ from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
 from protocol.table import NativeTable
 from protocol.timestamps import wall_time
+from router.common.paths import PathCounters
 from router.worker.transactions.announcements import announce, needs_announcement
 from router.worker.transactions.async_transaction import EXCLUSIVE, AsyncTransaction, Step
 from router.worker.transactions.context import TransactionContext
@@ -50,6 +51,7 @@ class Services:
     tracking: TrackingSync
     barriers: set[asyncio.Task[None]]  # the host's tasks in flight on shards
     long_merges: LongMerges
+    paths: PathCounters
     flushed: set[int] = field(default_factory=set)  # clients whose command has run FLUSHALL
 
 
