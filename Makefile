@@ -28,7 +28,7 @@ quick asan-unit: TESTERS = $(shell echo $$(($(JOBS) < 8 ? $(JOBS) : 8)))
 # The tests start hundreds of servers, and each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
 # A simulation's seed reproduces its run only if sets iterate in the same order.
-quick test test-long test-safety test-extended test-distributed test-wheel asan-unit asan-server debug: export PYTHONHASHSEED = 0
+quick test test-long test-safety test-extended test-distributed test-wheel asan-unit asan-server debug soak: export PYTHONHASHSEED = 0
 
 PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__init__.py)))
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')
