@@ -22,8 +22,9 @@ LOGIN: Final = ("masteruser", "masterauth")
 EXCLUSIVE: Final = (
     ("cache-databases", "maxmemory-policy"),
     ("min-sync-replicas", "replica-read-only"),
+    ("maxmemory-auto", "maxmemory"),
 )
-"""Pairs of shared directives of which only one may differ from its default."""
+"""Pairs of shared directives of which one takes effect only while the other has its default."""
 OVERRIDES: Final = _marked(Mark.OVERRIDABLE)
 """Shared directives that a server may change locally while it is cut off from its group.
 

@@ -419,6 +419,7 @@ def test_replacing_a_password_in_all_files_revokes_the_one_that_a_command_set():
 RIVALS = [
     (("maxmemory-policy", "allkeys-lru"), ("cache-databases", "allkeys-lru 1")),
     (("replica-read-only", "no"), ("min-sync-replicas", "1")),
+    (("maxmemory", "4000000000"), ("maxmemory-auto", "yes")),
 ]
 
 
