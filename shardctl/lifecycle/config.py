@@ -110,7 +110,8 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
 
     Each line shows the running value, then the expected value after "#". Passwords are redacted.
     A value that the server has chosen, as under maxmemory-auto, matches the setting that asks for
-    it. With FILE, exits with 1 if there are differences.
+    it, and a group member's replicaof is not compared. With FILE, exits with 1 if there are
+    differences.
     """
     from router.config import DIRECTIVES, derived
 
@@ -123,6 +124,8 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
         requested = derived.decode(health[derived.FIELD])
     else:  # 0.8.0 and Redis do not tell
         requested = {name: expected[name] for name in derived.predict(wanted)}
+    if running.get("sentinel-group"):  # the sentinels decide, not the file
+        del running["replicaof"]
     found = {
         name: {"value": _redacted(name, value), "expected": _redacted(name, expected[name])}
         for name, value in sorted(running.items())

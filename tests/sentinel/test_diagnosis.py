@@ -47,6 +47,8 @@ def test_a_busy_group_has_no_finding_until_it_cannot_fail_over(sentinel):
         finally:
             done.set()
         writer.result()
+        for one in group.servers:
+            assert as_json(one, "config", "diff", one.file) == {}
 
         group.sentinel.ask("SENTINEL SET main quorum 2 down-after-milliseconds 1500")
         expect("impossible", "quorum")
@@ -54,7 +56,7 @@ def test_a_busy_group_has_no_finding_until_it_cannot_fail_over(sentinel):
         for one in group.servers:
             one.password = "new"
             one.ask("CLIENT KILL TYPE normal")
-        expect("impossible", "check its auth-pass")
+        expect("impossible", "check its address and its auth-pass")
         group.sentinel.ask("SENTINEL SET main auth-pass new down-after-milliseconds 60000")
         expect("impossible", "quorum")
         group.sentinel.ask("SENTINEL SET main quorum 1")

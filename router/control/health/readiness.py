@@ -203,7 +203,7 @@ def problem_of(
     if primary["role-reported"] != "master":  # first, because that also makes it seem down
         return "takes a replica for the primary"
     if "s_down" in primary["flags"].split(",") and not reachable:
-        return "cannot reach or log in to any server: check its auth-pass"
+        return "cannot reach or log in to any server: check its address and its auth-pass"
     unannounced = max(int(primary["num-slaves"]) - len(replicas), 0)
     if not (unannounced or any(_is_candidate(primary, one) for one in replicas)):
         return "has no replica to promote: none is reachable, synced and of a priority above 0"

@@ -63,8 +63,9 @@ def failover(reading: Reading) -> Iterator[Finding]:
         yield risk(
             f"{READINESS[state]}: {reading.info.get('failover_readiness_reason')}.",
             f"Start what is down. On each sentinel, check SENTINEL REPLICAS {name} and SENTINEL "
-            f"CKQUORUM {name}. After a password change, run SENTINEL SET {name} auth-pass "
-            f"PASSWORD there. After replacing a sentinel, run SENTINEL RESET {name} on the others, "
+            f"CKQUORUM {name}. If one watches the wrong server, run SENTINEL REMOVE and SENTINEL "
+            f"MONITOR there. After a password change, run SENTINEL SET {name} auth-pass PASSWORD. "
+            f"After replacing a sentinel, run SENTINEL RESET {name} on the others, "
             "30 seconds apart. After an upgrade, restart the sentinels.",
             Level.CRITICAL if state == "impossible" else Level.WARNING,
         )
