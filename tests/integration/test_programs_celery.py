@@ -150,6 +150,7 @@ def test_the_guides_users_can_do_their_jobs_and_read_no_password(own_server, mon
         for user in "app", "metrics":
             reply = client.call("ACL", "DRYRUN", user, "CONFIG", "GET", "requirepass")
             assert b"has no permissions" in reply
+            assert client.call("ACL", "DRYRUN", user, "INFO") == b"+OK\r\n"  # BullMQ asks too
     monkeypatch.setenv("PROGRAM_PORT", str(server.port))
     monkeypatch.setenv("PROGRAM_LOGIN", "app:APP-PASSWORD")
     monkeypatch.setenv("PROGRAM_CONTROL", "1")  # as by default; it subscribes to a pattern
