@@ -1,4 +1,4 @@
-"""The one count of live blocks, which all kernels share; see memory.pxd."""
+"""The one count of live blocks, which all kernels share; see allocation.pxd."""
 
 from libc.stdint cimport int64_t
 

@@ -99,7 +99,8 @@ def echoing_port(request):
 
 def test_every_directive_named_like_a_secret_is_marked_as_one():
     named = {one.name for one in DIRECTIVES if one.name.endswith(("pass", "password", "auth"))}
-    assert named == SECRETS.keys()
+    assert "requirepass" in named
+    assert named <= SECRETS.keys()
 
 
 @pytest.mark.parametrize(

@@ -136,14 +136,14 @@ def trouble(world: World, options: Options, sharers: Sequence[Sharer]) -> None:
 
 
 def each_seed(count: int, run: Callable[[int], object]) -> None:
-    """Call `run` once per seed, and name the seed if an assertion fails.
+    """Call `run` once per seed, and name the seed if it fails.
 
     `make soak` uses `count` seeds. A normal test run uses a quarter of them, but at least three.
     """
     for seed in seeds(scaled(min(count, max(3, count // 4)), count)):
         try:
             run(seed)
-        except AssertionError as error:
+        except Exception as error:
             raise AssertionError(f"seed {seed}") from error
 
 
