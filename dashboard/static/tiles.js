@@ -11,7 +11,7 @@ const words = (name) => name.replace("_", " ");
 function dataParts(totals) {
   const limit = totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : keyCount(totals);
   if (!known(totals.memory_cached)) return limit;
-  return `${limit}: ${bytes(totals.memory_cached)} cached, ${bytes(totals.memory_protected)} protected`;
+  return `${limit}: ${bytes(totals.memory_cached)} cached, ${bytes(totals.memory_protected)} must stay`;
 }
 
 function compression({ compressed_strings: strings, compressed_stored: stored, compressed_plain: plain }) {

@@ -74,7 +74,9 @@ def list_times(source: Path | str, as_json: bool) -> None:
     for one in periods:
         if one.first - end > MARK_SECONDS_MAX:
             click.echo(f"{format_time(end + 1)}  {format_time(one.first - 1)}  gap")
-        state = one.problem or ("covered (abandoned branch)" if one.abandoned else "covered")
+        state = one.problem or (
+            "covered (writes that a failover lost)" if one.abandoned else "covered"
+        )
         click.echo(f"{format_time(one.first)}  {format_time(one.last)}  {state}")
         end = max(end, one.last)
     for second in ended:

@@ -161,7 +161,7 @@ def _list(source: Path | str, as_json: bool) -> None:
         return
     for one in flushes:
         what = "FLUSHALL" if one.database is None else f"FLUSHDB of database {one.database}"
-        note = " (abandoned branch)" if one.abandoned else ""
+        note = " (among writes that a failover lost)" if one.abandoned else ""
         click.echo(f"{format_time(one.second)}  --flush {one.id}  {what}{note}")
     if not flushes:
         click.echo("The backup contains no FLUSHALL or FLUSHDB.")
