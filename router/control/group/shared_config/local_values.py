@@ -78,10 +78,10 @@ def after_reading(files: View, stored: Record, ledger: Ledger) -> dict[str, Loca
         if new.get(one) != old.get(one)
         if stored.writing is None or new.get(one) != written.get(one)
     ]
-    # Setting one directive of such a pair resets the other, although its line may be unchanged.
+    # Setting one directive of such a pair resets the other, if the file leaves that at its default.
     for pair in scopes.EXCLUSIVE:
         if (subjects := {SETTING + name for name in pair}).intersection(edited, new):
-            edited += subjects.difference(edited)
+            edited += subjects.difference(edited, new)
     commands = in_force(ledger)
     in_order = sorted(commands.items(), key=lambda item: item[1])  # the newest login last
     known = by_subject(

@@ -436,6 +436,15 @@ def test_an_edit_retires_the_command_that_would_contradict_it(command, edit):
         assert not one.state.overrides
 
 
+def test_an_edit_does_not_revive_the_other_directives_old_line():
+    old = f"{FILE}maxmemory 100000000\n"
+    members = [Member(name, old) for name in "abc"]
+    members[0].set("maxmemory", "500000000")
+    settle(*members)
+    roll(members, f"{old}maxmemory-auto yes\n")
+    assert {one.state.setting("maxmemory") for one in members} == {"500000000"}
+
+
 def test_an_edit_keeps_the_command_that_it_makes_room_for():
     members = [Member(name, f"{FILE}maxmemory-policy allkeys-lru\n") for name in "abc"]
     members[0].set("maxmemory-policy", "noeviction")
