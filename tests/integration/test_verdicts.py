@@ -372,7 +372,7 @@ def test_a_snapshot_that_was_only_loaded_is_missed_too(start):
     ("options", "subject"),
     [
         (("--maxmemory-policy", "volatile-lru"), "Data without a TTL is"),
-        (("--cache-databases", "volatile-lru 1"), "Data outside the cache is"),
+        (("--cache-databases", "volatile-lru 1"), "Data that must stay is"),
     ],
 )
 def test_one_key_with_a_ttl_does_not_hide_the_others(own_server, options, subject):

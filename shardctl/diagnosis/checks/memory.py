@@ -53,13 +53,13 @@ def _unevictable(reading: Reading) -> tuple[int, str]:
     has_ttls = any(one["expires"] for at, one in databases.items() if not caches or at in caches)
     if is_volatile and not has_ttls:
         subject = f"{reading.policy} has nothing to evict, and memory use"
-        return used, "Data outside the cache" if caches else subject
+        return used, "Data that must stay" if caches else subject
     if not (caches or is_volatile):
         return 0, ""
     # An older server reports no mem_protected.
     return reading.count(
         "mem_protected"
-    ), "Data outside the cache" if caches else "Data without a TTL"
+    ), "Data that must stay" if caches else "Data without a TTL"
 
 
 def _more_room(reading: Reading) -> str:
