@@ -31,9 +31,9 @@ def eviction_policy(values: Mapping[str, Any]) -> str:
 def shrinkable_bytes(keys: int, evictable: int, has_cache_databases: bool) -> int:
     """Return how much of the keys' memory a shortage may evict before they reach `maxmemory`.
 
-    Only a cache shrinks. If a minority of the data has a TTL, that is more likely to be sessions.
+    Only a cache shrinks. Less than a tenth is likely to be sessions, and would free too little.
     """
-    return evictable if has_cache_databases or 2 * evictable > keys else 0
+    return evictable if has_cache_databases or 10 * evictable > keys else 0
 
 
 def cache_databases(values: Mapping[str, Any]) -> list[int]:

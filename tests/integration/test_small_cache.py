@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import re
+import time
 
 import pytest
 
@@ -109,3 +110,17 @@ def test_a_first_replica_evicts_no_session_below_maxmemory(own_server):
         write(server, 50, 20_000)
     join(server)
     assert info(server, "stats")["evicted_keys"] == "0"
+
+
+@pytest.mark.parametrize("kept_mb", [72, 110])
+def test_a_cache_beside_data_that_must_stay_makes_room(own_server, kept_mb):
+    server = start(own_server, 256, "--maxmemory", "192mb", "--maxmemory-policy", "volatile-lru")
+    with MemoryPeak(server.pid) as memory:
+        while megabytes(server) < kept_mb:
+            write(server, 50, 20_000)
+        for _ in range(120):
+            write(server, 50, 20_000, "EX", 9000)
+            time.sleep(0.02)
+        assert megabytes(server) > 130
+        assert join(server) > max(kept_mb, 95)
+        assert memory.peak_bytes() < 256 * MB
