@@ -176,7 +176,7 @@ def test_a_cache_that_does_not_fit_during_the_sync_is_refused(source):
     ("keys", "expiring", "kept", "mode"),
     [
         (900, 900, 900, MODES[0]),
-        (1280, 1280, 960, MODES[0]),  # the advised size beside a replicator
+        (1280, 1280, 1100, MODES[0]),
         (1400, 1400, 1100, MODES[1]),
         (1100, 70, 1100, MODES[0]),
     ],
