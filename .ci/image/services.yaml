@@ -24,6 +24,12 @@ services:
       sh -c 'redis-server --requirepass "$$REDIS_PASSWORD"
       '
 
+  alpine-shell:
+    <<: *service
+    command: sh -lc 'if true; then redis-server 2>&1; fi'
+    healthcheck:
+      test: ["CMD", "nc", "-z", "localhost", "6379"]
+
   secret:
     <<: *service
     environment:

@@ -38,21 +38,26 @@ RUN for name in shardis redis valkey; do \
         || exit; \
     done \
     && install -d -o shardis -g shardis -m 0755 /data /run/valkey
-# Health checks written for those images call their clients.
+# Health checks written for those images call their clients, and Alpine's tools such as nc.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends valkey-tools \
+    && apt-get install -y --no-install-recommends busybox valkey-tools \
     && rm -rf /var/lib/apt/lists/*
 # The base image has no bytecode, so each start would compile the standard library again.
 RUN python -m compileall -q -x '/(test|idlelib|site-packages)/' \
     "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
-# With `sh -c 'redis-server ...'`, dash would stay PID 1 and swallow SIGTERM. Like Alpine's shell,
-# bash replaces itself with its last command.
-RUN ln -sf bash /bin/sh
+# With `sh -c 'redis-server ...'`, dash would stay PID 1 and swallow SIGTERM. Alpine's shell replaces
+# itself with its last command.
+RUN mkdir /opt/busybox \
+    && busybox --install -s /opt/busybox \
+    && ln -s busybox /bin/ash \
+    && ln -sf busybox /bin/sh
 COPY --from=build /opt/shardis /opt/shardis
 COPY deploy/docker/shardis.conf /etc/shardis/shardis.conf
 COPY deploy/docker/answers deploy/docker/entrypoint deploy/docker/group-member /usr/local/bin/
+# A login shell resets PATH, so our programs are in /usr/local/bin too.
 RUN chmod 644 /etc/shardis/shardis.conf \
     && chmod 755 /usr/local/bin/answers /usr/local/bin/entrypoint /usr/local/bin/group-member \
+    && ln -s /opt/shardis/bin/shard* /usr/local/bin \
     && ln -s entrypoint /usr/local/bin/redis-server \
     && ln -s entrypoint /usr/local/bin/valkey-server \
     && ln -s entrypoint /usr/local/bin/redis-sentinel \
@@ -62,7 +67,7 @@ RUN chmod 644 /etc/shardis/shardis.conf \
     && ln -s /usr/bin/valkey-check-aof /usr/local/bin/redis-check-aof \
     && ln -s /usr/bin/valkey-check-rdb /usr/local/bin/redis-check-rdb \
     && ln -s /usr/bin/valkey-benchmark /usr/local/bin/redis-benchmark
-ENV PATH=/opt/shardis/bin:$PATH SHARDIS_IMAGE_FLAVOR=default
+ENV PATH=/opt/shardis/bin:$PATH:/opt/busybox SHARDIS_IMAGE_FLAVOR=default
 WORKDIR /data
 EXPOSE 6379
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["answers"]

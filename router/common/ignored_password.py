@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 PASSWORD_VARIABLES: Final = ("REDIS_PASSWORD", "VALKEY_PASSWORD")
+NO_PASSWORD: Final = ("", "null")  # the latter is the default in Laravel's .env
 ARGUMENTS_VARIABLE: Final = "REDIS_ARGS"
 PASSWORD_OPTION: Final = re.compile(
     r"""--requirepass[=\s]+(?!--|""|'')\S|--user\s+default\s(?:(?!--).)*[>#]\S""", re.IGNORECASE
@@ -18,7 +19,7 @@ def ignored_password(environment: Mapping[str, str]) -> str:
 
     Other Redis images act on these variables, so their user expects a protected server.
     """
-    names = [name for name in PASSWORD_VARIABLES if environment.get(name)]
+    names = [name for name in PASSWORD_VARIABLES if environment.get(name, "") not in NO_PASSWORD]
     if PASSWORD_OPTION.search(environment.get(ARGUMENTS_VARIABLE, "")):
         names.append(ARGUMENTS_VARIABLE)
     if not names:

@@ -36,6 +36,8 @@ class InImage(Shardis):
         ("SHARDIS_IMAGE_FLAVOR=drop-in entrypoint", ""),
         ("SHARDIS_IMAGE_FLAVOR=drop-in entrypoint redis-server --port 1", "--port 1"),
         ("SHARDIS_IMAGE_FLAVOR=drop-in redis-server my.conf", "my.conf"),
+        ("SHARDIS_IMAGE_FLAVOR=drop-in redis-server / --port 1", "--port 1"),
+        ("redis-server / --port 1", "/ --port 1"),
         ("VALKEY_EXTRA_FLAGS='--bind *' entrypoint --port 1", "CONF --port 1 --bind *"),
         ("VALKEY_EXTRA_FLAGS='--port 2' valkey-server my.conf", "my.conf --port 2"),
         ("VALKEY_EXTRA_FLAGS='--port 2' valkey-server my.conf --port 2", "my.conf --port 2"),
@@ -82,6 +84,7 @@ def test_the_drop_ins_defaults_yield_to_a_file_and_survive_its_rewrite(tmp_path)
     [
         ("REDIS_PASSWORD", "secret", True),
         ("REDIS_PASSWORD", "", False),
+        ("REDIS_PASSWORD", "null", False),
         ("VALKEY_PASSWORD", "secret", True),
         ("REDIS_ARGS", "--save 60 1 --requirepass secret", True),
         ("REDIS_ARGS", "--requirepass=secret", True),
