@@ -8,7 +8,7 @@ REDIS_VERSION: Final = "7.4.0"
 """The default of `redis-version`. Clients choose their features by what HELLO and INFO report."""
 VALKEY_VERSION: Final = "9.0.0"
 """The Valkey version that is announced to a Valkey primary, and shown to its scripts."""
-SHARDIS_VERSION: Final = "0.9.0"
+SHARDIS_VERSION: Final = "0.10.0"
 
 
 @dataclass(slots=True)
