@@ -38,9 +38,10 @@ RUN for name in shardis redis valkey; do \
         || exit; \
     done \
     && install -d -o shardis -g shardis -m 0755 /data /run/valkey
-# Health checks written for those images call their clients, and Alpine's tools such as nc.
+# Health checks written for those images call their clients, or Alpine's tools. Debian's BusyBox
+# lacks `nc -z`.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends busybox valkey-tools \
+    && apt-get install -y --no-install-recommends busybox netcat-openbsd valkey-tools \
     && rm -rf /var/lib/apt/lists/*
 # The base image has no bytecode, so each start would compile the standard library again.
 RUN python -m compileall -q -x '/(test|idlelib|site-packages)/' \
