@@ -57,9 +57,7 @@ def _unevictable(reading: Reading) -> tuple[int, str]:
     if not (caches or is_volatile):
         return 0, ""
     # An older server reports no mem_protected.
-    return reading.count(
-        "mem_protected"
-    ), "Data that must stay" if caches else "Data without a TTL"
+    return reading.count("mem_protected"), "Data that must stay" if caches else "Data without a TTL"
 
 
 def _more_room(reading: Reading) -> str:
