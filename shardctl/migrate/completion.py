@@ -75,7 +75,12 @@ class Completion:
             time.sleep(POLL_SECONDS)
 
     def require_memory(self) -> None:
-        if (room := Room.of(self._target.info("memory"))).free < 0:
+        deadline = time.monotonic() + SETTLE_SECONDS
+        while (room := Room.of(self._target.info("memory"))).free < 0:
+            # The server measures its keys with a TTL in the background, which lags after a load.
+            if room.policy.startswith("volatile") and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+                continue
             raise MigrationError(
                 f"The data that cannot be evicted exceeds the target's {room.limit_name} by "
                 f"{human(-room.free)}, so it may reject writes. Raise that limit"

@@ -6,10 +6,12 @@ import json
 import re
 import signal
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import click
 import pytest
 
+from shardctl.common.caches import Room
 from shardctl.common.client import Client
 from shardctl.migrate import completion as migrate_completion
 from shardctl.migrate import cutover, unrecorded
@@ -281,13 +283,27 @@ def test_a_small_target_says_what_it_will_evict_and_what_it_has(source, target, 
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
-def test_keys_that_cannot_be_evicted_must_fit(source, target, policy):
+def test_keys_that_cannot_be_evicted_must_fit(source, target, policy, monkeypatch):
+    monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
     run(source, "DEBUG POPULATE 100 key 50000")
     run(source, "EXPIRE key:0 9000")
     limit(target, 1 << 20, policy)
     assert "that the target cannot evict" in migrate(source, target, "--check", code=1)
     assert "exceeds the target's maxmemory" in migrate(source, target, "--yes", code=1)
     assert (run(source, "SET a 2"), run(target, "DBSIZE")) == (b"OK", b"103")
+
+
+def test_a_target_that_is_still_measuring_its_expiring_keys_is_not_refused(
+    source, target, monkeypatch
+):
+    stale = iter([{"mem_cached": "0"}] * 5)
+    lagging = SimpleNamespace(of=lambda memory: Room.of(memory | next(stale, {})))
+    monkeypatch.setattr(migrate_completion, "Room", lagging)
+    run(source, "DEBUG POPULATE 100 key 50000")
+    with source.client() as client:
+        client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(100))
+    limit(target, 3 << 20, "volatile-lru")
+    assert "Done." in migrate(source, target, "--yes")
 
 
 @pytest.mark.parametrize("mode", MODES)
