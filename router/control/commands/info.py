@@ -26,4 +26,6 @@ async def info(call: Call, components: Components) -> None:
     stats, replication, drain = components.stats, components.replication, not call.in_exec
     figures = await collect(stats, replication, chosen, Freshness(), drain=drain, node=call.node)
     figures.names_keys = names_keys
+    if "replication" in chosen:
+        await replication.confirmed()
     call.reply.verbatim(b"\r\n".join(render_sections(figures, chosen, components).values()), b"txt")

@@ -288,6 +288,7 @@ async def role(call: Call, replication: Replication, failover: Failover) -> None
     A primary also lists its replicas, and a replica shows the state of its link to the primary.
     """
     status = await replication.status(drain=not call.in_exec)
+    await replication.confirmed()
     call.reply.raw(role_reply(replication.describe(failover.state), status))
 
 

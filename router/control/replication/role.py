@@ -130,6 +130,7 @@ class Replication:
         self._settled = asyncio.Event()
         self._settled.set()
         self._changing: asyncio.Task[None] | None = None
+        self._confirming: asyncio.Task[None] | None = None
 
     @property
     def damaged(self) -> bool:
@@ -205,6 +206,7 @@ class Replication:
             backlog_size=config["repl-backlog-size"],
             failover_state=failover_state,
             damage=self.damage.reason,
+            is_confirmed=self._confirming is None or self._confirming.done(),
             is_settled=self._settled.is_set(),
             shards_respond=self._shards_respond,
             has_replicator=child is not None,
@@ -331,6 +333,14 @@ class Replication:
             self.term += 1
             self._set_primary(None)
 
+    async def confirmed(self) -> None:
+        """Wait until every process accepts or refuses writes according to the latest role.
+
+        Await this before showing the role, or a client that reads "master" could get READONLY.
+        """
+        while self._confirming is not None and not self._confirming.done():
+            await asyncio.wait([self._confirming])
+
     async def settled(self) -> None:
         """Wait until the latest switch between primary and replica has taken effect.
 
@@ -352,6 +362,8 @@ class Replication:
                     await self.settled()
 
     def _set_primary(self, primary: Address | None) -> None:
+        # Create the task first, because any message below publishes the role. It runs after them.
+        self._confirming = asyncio.ensure_future(self.writes.confirm())
         self.is_blank |= self.primary is None  # assume no keys until they are counted
         self._awaits_sync |= self.primary is None
         self._has_joined |= primary is None

@@ -105,11 +105,11 @@ class InfoView:
     def set_status(self, status: Status) -> bool:
         """Build INFO's Replication section from `status`, for the next call of `text()`.
 
-        Return False if the router has not published the server's role in shared memory. The router
-        must then answer the INFO itself.
+        Return False if shared memory holds no confirmed role. The router must then answer the INFO
+        itself.
         """
         role = self._sources.role
-        if (state := role.state) is not None:
+        if (state := role.confirmed_state) is not None:
             self._replication = role.section(state, status)
         return state is not None
 

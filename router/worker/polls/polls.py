@@ -230,7 +230,7 @@ class Polls:
         self, view: InfoView | None, session: Session, now: int, active_at: int, lag_ns: int
     ) -> bytes | None:
         if view is None or view.has_status:
-            state = self._role.state
+            state = self._role.confirmed_state
             if state is None or state.replicator or not state.is_settled:
                 return None
             if view is None:
@@ -277,7 +277,7 @@ class Polls:
             await view.refresh(active_at, min(one.lag_ns for one in polls))
             if status is None or view.set_status(status):
                 return lambda resp: verbatim(view.text(), resp)
-        elif status is not None and (state := self._role.state) is not None:
+        elif status is not None and (state := self._role.confirmed_state) is not None:
             reply = self._role.reply(state, status)
             return lambda _: reply
         raise ControlFailure("the role is not published")

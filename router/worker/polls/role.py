@@ -66,6 +66,15 @@ class RoleView:
             self._reply = self._section = b""
         return self._state
 
+    @property
+    def confirmed_state(self) -> RoleState | None:
+        """Like `state`, but also None while a process may still treat writes by the previous role.
+
+        Only this state may be shown to clients. Without it, the router must answer.
+        """
+        state = self.state
+        return state if state is not None and state.is_confirmed else None
+
     def reply(self, state: RoleState, status: Status) -> bytes:
         """Return the reply to ROLE."""
         if status is not state.status:
