@@ -36,9 +36,19 @@ def await_sync_buffers(target: Server) -> None:
         time.sleep(POLL_SECONDS)
 
 
+def _measured_room(target: Server) -> Room:
+    """Return the target's room, but wait while it may still be measuring its keys with a TTL."""
+    deadline = time.monotonic() + SETTLE_SECONDS
+    while True:
+        room = Room.of(target.info("memory"))
+        if room.free >= 0 or not room.policy.startswith("volatile") or time.monotonic() > deadline:
+            return room
+        time.sleep(POLL_SECONDS)
+
+
 def announce_eviction(target: Server, report: Report) -> None:
     """Say how much of the copied data the target cannot keep, before the operator decides."""
-    if size := Room.of(target.info("memory")).evicted():
+    if size := _measured_room(target).evicted():
         report.say(f"The target has no room for all keys, and will evict about {human(size)}.")
 
 
@@ -75,12 +85,7 @@ class Completion:
             time.sleep(POLL_SECONDS)
 
     def require_memory(self) -> None:
-        deadline = time.monotonic() + SETTLE_SECONDS
-        while (room := Room.of(self._target.info("memory"))).free < 0:
-            # The server measures its keys with a TTL in the background, which lags after a load.
-            if room.policy.startswith("volatile") and time.monotonic() < deadline:
-                time.sleep(POLL_SECONDS)
-                continue
+        if (room := _measured_room(self._target)).free < 0:
             raise MigrationError(
                 f"The data that cannot be evicted exceeds the target's {room.limit_name} by "
                 f"{human(-room.free)}, so it may reject writes. Raise that limit"

@@ -303,7 +303,9 @@ def test_a_target_that_is_still_measuring_its_expiring_keys_is_not_refused(
     with source.client() as client:
         client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(100))
     limit(target, 3 << 20, "volatile-lru")
-    assert "Done." in migrate(source, target, "--yes")
+    output = migrate(source, target, "--yes")
+    assert "The target has no room for all keys" in output.partition("Synced.")[2]
+    assert "Done." in output
 
 
 @pytest.mark.parametrize("mode", MODES)
