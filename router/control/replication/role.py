@@ -337,6 +337,7 @@ class Replication:
         """Wait until every process accepts or refuses writes according to the latest role.
 
         Await this before showing the role, or a client that reads "master" could get READONLY.
+        A stuck process is not waited for.
         """
         while self._confirming is not None and not self._confirming.done():
             await asyncio.wait([self._confirming])
