@@ -49,7 +49,13 @@ def reply_or_none(server, *args):
 
 
 def await_service(primary):
-    until(lambda: all(call(primary, "SET", "probe", 1) == OK for _ in range(8)))
+    """Wait until every worker accepts writes. Each learns of the replica by itself."""
+    with contextlib.ExitStack() as stack:
+        clients = {}
+        while len(clients) < len(primary.worker_pids()):
+            client = stack.enter_context(primary.client())
+            clients[primary.worker_of(client)] = client
+        until(lambda: all(one.call("SET", "probe", 1) == OK for one in clients.values()))
 
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["resumed", "killed"])
