@@ -55,7 +55,8 @@ PINNED_KEYS_BYTES_MIN = 100 * MIB
 """The gaps of evicted sorted sets stay resident, so such a cache loses more."""
 LOAD_SECONDS = 8.0
 RETURN_SECONDS = 20.0
-KEPT_BYTES_MAX = 40 * MIB
+KEPT_SHARE_MAX = 1 / 7
+"""Of `maxmemory`. Defragmenting leaves up to a sixteenth, and the reclaimer ignores another."""
 PROCESS_BYTES = 18 * MIB
 """The advice leaves this much for the replicator. Any new process may keep it."""
 
@@ -169,9 +170,9 @@ def play(draw: Draw, server: Server, maxmemory: int, return_seconds: float) -> O
                     if not draw.may_drop(one):
                         dropped.append(f"{one.__name__}: {error!r}")
         keys = int(info(server, "memory")["used_memory"])
-        deadline = time.monotonic() + return_seconds
+        deadline, kept_max = time.monotonic() + return_seconds, int(maxmemory * KEPT_SHARE_MAX)
         while True:
-            allowed = before + PROCESS_BYTES * len(server.pids()) + KEPT_BYTES_MAX
+            allowed = before + PROCESS_BYTES * len(server.pids()) + kept_max
             excess = memory.current_bytes() - allowed
             if excess <= 0 or time.monotonic() > deadline:
                 if excess > 0 and return_seconds:
@@ -213,7 +214,7 @@ def faults_of(seed: int) -> list[str]:
     if outcome.keys_bytes < (PINNED_KEYS_BYTES_MIN if is_pinned else KEYS_BYTES_MIN):
         faults.append(f"has only {outcome.keys_bytes // MIB} MB of keys left")
     if outcome.excess_bytes > 0 and not draw.is_cache:
-        faults.append(f"kept {(outcome.excess_bytes + KEPT_BYTES_MAX) // MIB} MB")
+        faults.append(f"kept {outcome.excess_bytes / MIB:.1f} MB too much")
     if draw.is_cache and outcome.refusals > outcome.replies * REFUSED_SHARE_MAX:
         faults.append(f"refused {outcome.refusals} of {outcome.replies} commands")
     may_refuse = draw.is_cache or any(draw.holders.values())
