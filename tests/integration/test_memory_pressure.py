@@ -82,7 +82,8 @@ def test_protection_can_be_switched_off_and_keys_above_the_limit_are_reported(ow
 
 def test_neither_a_replica_nor_a_restart_refuses_data(own_server):
     primary = own_server(shards=2, workers=1, extra=("--repl-diskless-sync-delay", "0"))
-    replica = start(own_server, "--appendonly", "yes", "--replicaof", f"127.0.0.1 {primary.port}")
+    aof = "--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"  # it would skew the limit
+    replica = start(own_server, *aof, "--replicaof", f"127.0.0.1 {primary.port}")
     await_sync(primary, replica)
     with primary.client() as client:
         for number in range(0, 6400, 20):
