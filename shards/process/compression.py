@@ -73,12 +73,12 @@ class Compression:
         trim_buffers()
         self._page.set_compression_saving(self._index, self._keyspace.compression_saving)
         if self._keyspace.replica:
-            self._explain_overflow()
+            self.explain_overflow()
 
     async def watch_load(self) -> None:
         """Explain a load that outgrows the memory, before the kernel may end it. Runs forever."""
         while True:
-            self._explain_overflow()
+            self.explain_overflow()
             await asyncio.sleep(LOAD_CHECK_SECONDS)
 
     def _used_bytes(self) -> int:
@@ -87,7 +87,7 @@ class Compression:
         others: int = self._page.total(field) - self._page.shard(self._index, field)
         return others + self._keyspace.used_memory
 
-    def _explain_overflow(self) -> None:
+    def explain_overflow(self) -> None:
         """Warn if the data does not fit, and would be much smaller with the directive on."""
         if self._is_on or time.monotonic() < self._sample_at:
             return

@@ -337,6 +337,7 @@ class ShardProcess:
         # From here on, debug builds check that every write is reported. Loading reports none.
         self.contract = contract.watch(self.runner.context)
         self.runner.memory_limit.loaded()
+        self.compression.explain_overflow()  # the load may have ended between two checks
         self.scripts.functions.limited = True
         self.appendonly.writer.report_error()
         self.cron.start()

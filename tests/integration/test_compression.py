@@ -173,6 +173,18 @@ def test_a_start_with_the_directive_off_names_the_cause_and_loses_no_file(own_se
     assert_fits(server, digest)
 
 
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize(("maxmemory", "is_named"), [("400kb", True), ("4mb", False)])
+def test_a_load_that_ends_at_once_names_the_cause_too(own_server, shards, maxmemory, is_named):
+    server = own_server(shards=shards, extra=ON)
+    with server.client(60) as client:
+        client.pipeline(("SET", number, page(1)) for number in range(80))
+    server.configuration = replace(server.configuration, extra=("--maxmemory", maxmemory))
+    restart(server, "SAVE")
+    server.wait_until_loaded()
+    assert (CAUSE in server.log(200)) == is_named
+
+
 @pytest.mark.parametrize("side", ["primary", "replica"])
 def test_only_one_side_of_a_replica_compresses(own_server, side):
     primary = own_server(extra=(*PROMPT, *ON * (side == "primary")))
