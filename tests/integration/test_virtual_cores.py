@@ -60,7 +60,8 @@ def test_the_coarse_clock_advances_in_ticks(tools, tmp_path):
 
 def test_a_default_server_adapts_to_the_emulated_load(tools, monkeypatch):
     monkeypatch.setattr(virtual_cores, "ROUND_TRIPS", 1000)
-    monkeypatch.setenv("SHARDIS_KNOBS", "shape-saturated-percent=5,shape-gain-percent=0")
+    knobs = "shape-saturated-percent=5,shape-work-percent=0,shape-gain-percent=0"
+    monkeypatch.setenv("SHARDIS_KNOBS", knobs)
     workload = Workload("mixed", "", ("INCR n:@a",), 8, background=("GET n:@a",))
 
     def start(prefix):
