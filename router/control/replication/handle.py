@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed
-from actors.system.footprint import PROCESS_BYTES
 from replication import orders
 from replication.checkpoint import Checkpoint
 from replication.history import shared_offset
@@ -19,8 +18,9 @@ from router.control.stats.cache_limit import reserved
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
-START_BYTES: Final = 2 * PROCESS_BYTES
-"""The process, and the buffers of its first full sync."""
+START_BYTES: Final = 30 << 20
+SHARD_START_BYTES: Final = 10 << 20
+"""What the replicator and each shard take, with the buffers of the first full sync."""
 
 
 class ReplicatorHandle:
@@ -49,7 +49,8 @@ class ReplicatorHandle:
         """Start the replicator. This waits for commands in flight, so never call it inside EXEC."""
         async with self._starting:
             if self.child is None:
-                async with reserved(START_BYTES):
+                shards = len(self._supervisor.shards)
+                async with reserved(START_BYTES + shards * SHARD_START_BYTES):
                     await self._supervisor.begin_replicator()
         await self.ready.wait()
 
