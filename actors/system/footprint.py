@@ -80,12 +80,14 @@ def is_plain_cache(settings: Mapping[str, Any]) -> bool:
 
 
 def advised_for(available: int, settings: Mapping[str, Any]) -> int:
-    """Return the advice for these settings. A plain cache needs no reserves, as it can shrink."""
+    """Return the advice. A plain cache can shrink, so it reserves only for what is configured."""
     workers, shards, replication = _counts(settings)
     if not is_plain_cache(settings):
         return advised_maxmemory(available, workers, shards, replication)
     dashboard = DASHBOARD_BYTES * bool(int(settings.get("dashboard-port", 0)))
-    return _data_share(available - process_bytes(workers + shards) - dashboard - replication)
+    rewrites = shards * SAVE_BYTES * (settings.get("appendonly") in (True, "yes"))
+    reserved = process_bytes(workers + shards) + dashboard + rewrites + replication
+    return _data_share(available - reserved)
 
 
 def maxmemory_advice(available: int, settings: Mapping[str, Any]) -> str:

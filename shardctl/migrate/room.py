@@ -74,7 +74,7 @@ def _empty_room(target: Server, copied: Mapping[str, str]) -> Room:
     names = "maxmemory", "maxmemory-auto", "maxmemory-policy", "cache-databases"
     if not copied.keys() & names:
         return Room.of(info)
-    settings = target.settings(*names) | dict(copied)
+    settings = target.settings(*names, "appendonly") | dict(copied)
     policy, _, caches = settings["cache-databases"].partition(" ")
     memory = int(info["total_system_memory"])
     if info["maxmemory_auto"] == "1" or copied.get("maxmemory-auto") == "yes":

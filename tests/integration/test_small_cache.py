@@ -20,9 +20,9 @@ NUMBERS = itertools.count()
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interpreter]
 
 
-def start(own_server, limit_mb, *options):
+def start(own_server, limit_mb, *options, shards=1):
     extra = "--memory-limit", f"{limit_mb}mb", "--save", "", *PROMPT, *options
-    return own_server(shards=1, workers=1, extra=extra)
+    return own_server(shards=shards, workers=1, extra=extra)
 
 
 def megabytes(server, field="used_memory"):
@@ -61,6 +61,8 @@ def test_the_advice_follows_the_policy(own_server):
     server = start(own_server, 256, *AUTO)
     for setting, advice in (
         (("maxmemory-policy", "allkeys-lfu"), 124),
+        (("appendonly", "yes"), 99),
+        (("appendonly", "no"), 124),
         (("memory-protection", "no"), 79),
         (("memory-protection", "yes"), 124),
         (("maxmemory-policy", "volatile-lru"), 79),
@@ -89,6 +91,21 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
         assert memory.peak_bytes() < 256 * MB
 
 
+def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(own_server):
+    server = start(own_server, 256, *AUTO)
+    with MemoryPeak(server.pid) as memory:
+        fill(server, 4000)
+        assert call(server, "CONFIG", "SET", "appendonly", "yes") == OK
+        until(lambda: write(server, 50, 4000) or megabytes(server) < 100)
+        until(lambda: info(server, "persistence")["aof_rewrite_in_progress"] == "0")
+        assert info(server, "persistence")["aof_last_bgrewrite_status"] == "ok"
+        assert megabytes(server) > 95
+        assert shardctl(server, "shards", "add", 1).returncode == 0
+        write(server, 50, 4000)
+        assert megabytes(server) > 52
+        assert memory.peak_bytes() < 256 * MB
+
+
 def test_a_full_plain_cache_upgrades_live(own_server):
     server = start(own_server, 360, *AUTO, "--save", "3600 1")
     fill(server, 20_000)
@@ -97,10 +114,12 @@ def test_a_full_plain_cache_upgrades_live(own_server):
     assert megabytes(server) > 150
 
 
-def test_a_first_replica_costs_a_tight_cache_little(own_server):
-    server = start(own_server, 512, "--maxmemory", "384mb", "--maxmemory-policy", "allkeys-lru")
+@pytest.mark.parametrize(("shards", "kept_mb"), [(1, 280), (4, 250)])
+def test_a_first_replica_costs_a_tight_cache_little(own_server, shards, kept_mb):
+    tight = "--maxmemory", "384mb", "--maxmemory-policy", "allkeys-lru"
+    server = start(own_server, 512, *tight, shards=shards)
     fill(server, 1000)
-    assert join(server) >= 280
+    assert join(server) >= kept_mb
 
 
 def test_a_first_replica_evicts_no_session_below_maxmemory(own_server):

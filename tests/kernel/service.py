@@ -65,7 +65,7 @@ def two_processors() -> Iterator[None]:
 def start(megabytes: int, *, is_plain: bool = False) -> None:
     """Make sure that the server runs in this limit. At first, follow deploy/README.md.
 
-    With `is_plain`, it has no cache database, and so takes the larger `maxmemory` of a plain cache.
+    With `is_plain`, it has no cache database and no AOF, and so takes the largest `maxmemory`.
     """
     if not CONFIG.exists():
         steps = re.search(r"(?ms)^cd deploy$.*?(?=^```)", (SOURCE / "deploy/README.md").read_text())
@@ -83,6 +83,8 @@ def start(megabytes: int, *, is_plain: bool = False) -> None:
     assert call("PING") == b"+PONG\r\n"  # the unit is ready only once the data is loaded
     policy, caches = ("allkeys-lru", "") if is_plain else ("noeviction", "allkeys-density 1")
     assert call("CONFIG", "SET", "maxmemory-policy", policy, "cache-databases", caches) == OK
+    assert call("CONFIG", "SET", "appendonly", "no" if is_plain else "yes") == OK
+    wait_for_saves()
 
 
 def connect(database: int = 0, port: int = PORT) -> RespClient:

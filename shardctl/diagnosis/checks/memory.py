@@ -149,6 +149,7 @@ def _sizing(reading: Reading) -> dict[str, Any]:
         "io-workers": len(status.workers),
         "shards": len(status.shards),
         "maxmemory-policy": reading.info.get("maxmemory_policy", ""),
+        "appendonly": bool(reading.count("aof_enabled")),
         "repl-backlog-size": reading.count("repl_backlog_size"),
         "replicaof": status.replication.link,
         "sentinel-group": "sentinel_state" in reading.info,

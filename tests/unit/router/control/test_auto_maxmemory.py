@@ -72,6 +72,8 @@ def test_a_higher_limit_never_gives_less(monkeypatch, cpus):
     [
         ({}, (124, 329, 1558)),
         ({"dashboard-port": 8080}, (104, 309, 1538)),
+        ({"appendonly": True}, (99, 304, 1532)),
+        ({"appendonly": False}, (124, 329, 1558)),
         ({"sentinel-group": "main"}, (63, 226, 1455)),
         ({"maxmemory-policy": "volatile-lru"}, (79, 242, 1471)),
     ],
