@@ -39,14 +39,13 @@ def main() -> int:
     The working directory is a temporary one that `shardis.Server` created. It is removed here if
     the parent program has exited and cannot remove it.
     """
-    directory, parent = os.getcwd(), os.getppid()
+    directory = os.getcwd()
     end_with_parent()
     try:
         return server()
     finally:
-        # Remove the directory only if the program that started us is gone, as it otherwise does so
-        # itself. After a live upgrade our parent is the old server, so check the pipe too.
-        if os.getppid() != parent and _is_closed():
+        # Do not test the parent's PID: a dying process closes its pipes before it is gone.
+        if _is_closed():
             shutil.rmtree(directory, ignore_errors=True)
 
 
