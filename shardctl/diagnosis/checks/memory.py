@@ -175,7 +175,9 @@ def machine(reading: Reading) -> Iterator[Finding]:
     advised = advised_for(reading.count("total_system_memory"), _sizing(reading))
     status = reading.status
     is_bounded = 0 < status.maxmemory <= advised and status.used_memory * NEARLY_FULL <= advised
-    if largest == "used_memory" and is_bounded and percent < RESIDENT_PERCENT.critical:
+    # RSS includes the program's file pages, which are a tenth of a small container.
+    taken = min(percent, 100 - reading.percent("mem_free", "total_system_memory"))
+    if largest == "used_memory" and is_bounded and taken < RESIDENT_PERCENT.critical:
         return  # the advice lets a full server take this much
     label, remedy = HOLDERS[largest]
     if reading.count(largest) < resident * HOLDER_SHARE_MIN:

@@ -77,6 +77,13 @@ def test_a_full_server_with_the_advised_maxmemory_is_normal(maxmemory, resident,
     assert bool(found("machine", f"total_system_memory:{4096 * MB} {sizes}")) == is_found
 
 
+@pytest.mark.parametrize(("free", "is_found"), [(420, False), (400, True)])
+def test_file_pages_do_not_make_the_advised_maxmemory_critical(free, is_found):
+    sizes = f"maxmemory:{3109 * MB} used_memory:{3109 * MB} used_memory_rss:{3750 * MB}"
+    figures = f"total_system_memory:{4096 * MB} mem_free:{free * MB} {sizes}"
+    assert bool(found("machine", figures)) == is_found
+
+
 @pytest.mark.parametrize(("database", "is_found"), [(0, True), (1, False)])
 def test_only_protected_data_needs_persistence(database, is_found):
     figures = f"{CACHE} db{database}:keys=7,expires=0"
