@@ -88,6 +88,7 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
         assert shardctl(server, "shards", "add", 1).returncode == 0
         write(server, 50, 4000)
         assert megabytes(server) > 75
+        until(lambda: "RSS is" not in shardctl(server, "doctor").stdout, 10)
         assert memory.peak_bytes() < 256 * MB
 
 
@@ -114,12 +115,12 @@ def test_a_full_plain_cache_upgrades_live(own_server):
     assert megabytes(server) > 150
 
 
-@pytest.mark.parametrize(("shards", "kept_mb"), [(1, 280), (4, 250)])
-def test_a_first_replica_costs_a_tight_cache_little(own_server, shards, kept_mb):
+@pytest.mark.parametrize("shards", [1, 4])
+def test_a_first_replica_costs_a_tight_cache_little(own_server, shards):
     tight = "--maxmemory", "384mb", "--maxmemory-policy", "allkeys-lru"
     server = start(own_server, 512, *tight, shards=shards)
     fill(server, 1000)
-    assert join(server) >= kept_mb
+    assert join(server) >= 280
 
 
 def test_a_first_replica_evicts_no_session_below_maxmemory(own_server):

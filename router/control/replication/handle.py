@@ -18,9 +18,9 @@ from router.control.stats.cache_limit import reserved
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
-START_BYTES: Final = 30 << 20
-SHARD_START_BYTES: Final = 10 << 20
-"""What the replicator and each shard take, with the buffers of the first full sync."""
+START_BYTES: Final = 40 << 20
+SHARDED_START_BYTES: Final = 50 << 20
+"""The process and the buffers of its first full sync, with one shard and with several."""
 
 
 class ReplicatorHandle:
@@ -49,8 +49,8 @@ class ReplicatorHandle:
         """Start the replicator. This waits for commands in flight, so never call it inside EXEC."""
         async with self._starting:
             if self.child is None:
-                shards = len(self._supervisor.shards)
-                async with reserved(START_BYTES + shards * SHARD_START_BYTES):
+                is_sharded = len(self._supervisor.shards) > 1
+                async with reserved(SHARDED_START_BYTES if is_sharded else START_BYTES):
                     await self._supervisor.begin_replicator()
         await self.ready.wait()
 
