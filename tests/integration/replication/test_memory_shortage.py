@@ -4,11 +4,13 @@ The primary's directory is a tmpfs, to which it must not spill. test_full_primar
 """
 
 import tempfile
+import time
 from random import Random
 
 import pytest
 
 from actors.system.disk_space import is_in_memory
+from replication.process.replicator import TICK_SECONDS
 from tests.production.meters import PeakMemory
 from tests.support.patience import attempts
 from tests.support.replicas import OK, ManualReplica, await_info, follow, info, running
@@ -16,6 +18,7 @@ from tests.support.replicas import OK, ManualReplica, await_info, follow, info, 
 KEYS = 2400
 VALUE = Random(1).randbytes(64 << 10)
 TIGHT_MB, AMPLE_MB = 370, 800
+NO_SPILL = "its file system is in memory"
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
@@ -31,6 +34,7 @@ def write_all(server, command, *args, may_refuse=False):
     """Run a command on each of 150 MB of keys, and return the server's peak memory in MB.
 
     With `may_refuse`, go on through -OOM, which must end when the stalled replica is dropped.
+    In a shortage, slow down until the replicator has tried to spill, or the writes outrun its tick.
     """
     with server.client() as client, PeakMemory(server) as memory:
         peak = 0
@@ -41,6 +45,9 @@ def write_all(server, command, *args, may_refuse=False):
                 if not (may_refuse and any(reply.startswith(b"-OOM") for reply in replies)):
                     break
             assert set(replies) <= {OK, b":%d\r\n" % len(VALUE)}
+            is_short = info(server, "memory")["mem_pressure"] != "ample"
+            if is_short and NO_SPILL not in server.log(200):
+                time.sleep(TICK_SECONDS)
             peak = max(peak, memory.take() >> 20)
     return peak
 
@@ -72,7 +79,7 @@ def test_a_stalled_replica_takes_only_free_memory(is_syncing, write, shards, lim
             assert peak < limit
             stalled.await_close()
         assert "little memory is left" in primary.log()
-        assert "its file system is in memory" in primary.log()
+        assert NO_SPILL in primary.log()
         await_info(primary, connected_slaves=0)
         with running(shards=1) as replica:
             follow(replica, primary)
