@@ -103,7 +103,7 @@ def test_shards_auto_corrects_an_even_split_beside_a_busy_queue(own_server, monk
     server = filled(own_server, monkeypatch, 0)
     reshape(server, 2)
     assert call(server, "CONFIG", "SET", "shards", "auto") == b"+OK\r\n"  # ends the forced count
-    with traffic(server):
+    with traffic(server, jobs=16):  # the other shard has to stay well below IDLE_SHARE
         until(lambda: shape_of(server)["busy_slots"] == 1, what=server.log)
         until(lambda: not shape_of(server)["resizing"], what=server.log)
     assert "Placing the slots by load" in server.log()
