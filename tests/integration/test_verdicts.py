@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import resource
@@ -341,6 +342,16 @@ def test_the_steps_of_a_refused_restart_keep_writes_working(start):
     assert call(server, "SET", "a", 1) == OK
     assert as_json(server, "shards", "add", "--restart", "--yes")["shards"] == 2
     assert call(server, "SET", "a", 2) == OK
+
+
+def test_a_restart_is_planned_with_the_memory_in_use_now(start):
+    server = start("--memory-limit 300mb")
+    plan = "SHARDIS", "UPGRADE", 1, "SHARDS", 2, "DRYRUN"
+    assert call(server, "DEBUG", "PAUSE-CRON", 1) == OK
+    call(server, "DEBUG", "POPULATE", 90, "key", 1 << 20)
+    assert b"Delete or evict keys" in call(server, *plan)
+    assert call(server, "DEL", *(f"key:{number}" for number in range(30))) == b":30\r\n"
+    assert json.loads(call(server, *plan).split(b"\r\n")[1])["steps"] == []
 
 
 def test_a_deleted_directory_is_reported_and_its_data_can_be_copied_out(start, tmp_path):

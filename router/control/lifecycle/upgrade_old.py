@@ -239,7 +239,11 @@ class Upgrade:
             obstacle = "a server with shard ports cannot be resized by a restart in place"
         directory = self._rewriter.place.base if config["appendonly"] else config["dir"]
         disk = await DATA_DISK.run(free_bytes, str(directory))
-        keys, used = page.total("keys"), page.total("used_memory")
+        # The page can be a tick behind, and a refused operator may just have deleted keys.
+        shards = await self._supervisor.ask(self._supervisor.shards, {"op": "stats"})
+        if None in shards:
+            raise UpgradeError("a shard is not responding")
+        keys, used = page.total("keys"), sum(shard["used_memory"] for shard in shards)
         changes = RuntimeState.capture(config, self._acl)
         unsaved = sorted(changes.directives.keys() - {"shards"})
         unsaved += ["ACL users"] if changes.users else []
