@@ -363,7 +363,7 @@ class Assembly(Components):
             "held-slots": self.moves.holds.held,
             "users": self.acl.snapshot(),
             "renames": self.renames,
-            "refusals": self.refusals.state,
+            "refusals": self.refusals.for_new_process(),
             "open-slots": self.open_slots.state,
             "closing-slot": self.open_slots.closing,
             "dropped-slots": self.claims.state,

@@ -91,6 +91,12 @@ class Refusals:
             "loads_briefly": self._loads_briefly or (loading and self._holds_commands),
         }
 
+    def for_new_process(self) -> Refused:
+        """Return the state to fork a process with, and note if the others were told another."""
+        if (state := self.state) != self._told:
+            self._told = None
+        return state
+
     @property
     def is_starting(self) -> bool:
         """Whether workers are still replying with LOADING because of a slow load at startup."""

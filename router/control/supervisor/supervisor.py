@@ -104,7 +104,7 @@ class Supervisor:
         # ready, and the shards leave it when all of them are ready.
         self._beginning = set(self.everyone)
         self._at_once = False
-        self.had_long_load = self._is_long_load = False
+        self.had_long_load = self._is_loading = False
 
     # Startup and shutdown
 
@@ -121,25 +121,25 @@ class Supervisor:
         gc.collect()
         gc.freeze()  # keep the imported objects' pages shared with the children
         self.plan.accept_board.expect(len(self.workers))
-        loading = None
+        loading, self._is_loading = None, True
         try:
             # Shards first, so that a worker can serve any client it accepts, or reply LOADING.
             await self._begin_all(self.shards)
             loading = asyncio.ensure_future(self._load(end_load))
             # Clients see no LOADING errors if the load is quick. If not, the workers start anyway.
             await asyncio.wait([loading], timeout=SHORT_LOAD_SECONDS)
-            self.had_long_load = self._is_long_load = not loading.done()
-            if not self._is_long_load:
+            self.had_long_load = self._is_loading = not loading.done()
+            if not self.had_long_load:
                 await loading
                 if before_clients is not None:
                     await before_clients()
             await self._begin_all(self.coordinators)
             await loading
-            if self._is_long_load:
+            if self.had_long_load:
                 if before_clients is not None:
                     await before_clients()
                 await self.informed(self.workers)
-                self._is_long_load = False
+                self._is_loading = False
         except BaseException:
             if loading is not None and not loading.cancel() and not loading.cancelled():
                 loading.exception()  # or asyncio would log it too
@@ -166,7 +166,7 @@ class Supervisor:
         After a slow load, this stays true until `start` returns. Otherwise a worker forked later
         could answer PONG while an earlier one still refuses commands.
         """
-        return self._has_loading_shards or self._is_long_load
+        return self._has_loading_shards or self._is_loading
 
     async def _load(self, end_load: Callable[[], Awaitable[None]] | None) -> None:
         """Wait until all shards have loaded their data. Raises StartError as soon as one exits.

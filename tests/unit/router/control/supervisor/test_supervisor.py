@@ -155,3 +155,45 @@ def test_a_long_load_lasts_until_the_workers_are_told(monkeypatch: pytest.Monkey
         assert not refusals.is_starting
 
     asyncio.run(scenario())
+
+
+def test_a_load_has_no_gap_before_its_last_part(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shard ports would serve clients in such a gap, before the first AOF has been written."""
+
+    async def scenario() -> None:
+        start, has_ended = Start(monkeypatch), asyncio.Event()
+        monkeypatch.setattr("router.control.supervisor.supervisor.SHORT_LOAD_SECONDS", 60)
+        starting = asyncio.create_task(start.supervisor.start(end_load=has_ended.wait))
+        await pass_on()
+        for shard in start.supervisor.shards:
+            start.load(shard)
+        await pass_on()
+        assert start.supervisor.is_loading
+        has_ended.set()
+        await asyncio.wait_for(starting, 10)
+        assert not start.supervisor.is_loading
+        assert not start.supervisor.had_long_load
+
+    asyncio.run(scenario())
+
+
+def test_processes_that_were_forked_while_loading_are_told_of_its_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """After a failed upgrade, the last message before the new load already said "loaded"."""
+
+    async def scenario() -> None:
+        supervisor = (start := Start(monkeypatch)).supervisor
+        refusals, ask = Refusals(supervisor), AsyncMock()
+        monkeypatch.setattr(supervisor, "ask", ask)
+        for _ in range(2):
+            assert refusals.for_new_process()["loading"]
+            for shard in supervisor.shards:
+                start.load(shard)
+            await refusals.tell()
+            for shard in supervisor.shards:
+                start.end(shard)
+            supervisor.revive()
+        assert [call.args[1]["loading"] for call in ask.await_args_list] == [False, False]
+
+    asyncio.run(scenario())
