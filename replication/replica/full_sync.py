@@ -92,6 +92,7 @@ class FullSync:
             raise LinkError(
                 f"I/O error on the temp file needed for MASTER <-> REPLICA sync: {error.strerror}"
             ) from None
+        trim_memory()  # or a cache that is promoted now would evict for the freed buffers
         self._connection.unread(payload.rest)
         logger.info("%s Finished with success", PREFIX)
 
