@@ -552,6 +552,7 @@ class AbandonIndex(Op[Literal["abandon-index"]]):
     builds: list[tuple[list[bytes], list[bytes], int | None]]
     maxmemory: int
     needed: int  # the free bytes per shard at which to try again; 0 if maxmemory was the limit
+    at: float  # the monotonic time of sending
 
 
 class ResumeIndexes(Op[Literal["resume-indexes"]]):

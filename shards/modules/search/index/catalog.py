@@ -91,6 +91,7 @@ class Catalog:
         self._bytes = 0
         self._reserved = 0  # bytes that count as used, because rebuilds are about to take them
         self._put_off: list[AbandonIndex] = []  # until the running transaction has ended
+        self._swapped_at = 0.0  # a stop from before then concerned other keys
         self._working: set[Index] = set()  # indexes whose fields may have background work
         self._mask = 0
         self._mask_version: tuple[int, bool] | None = None
@@ -198,6 +199,7 @@ class Catalog:
 
     def swapped(self) -> None:
         """Treat the builds over the new keys of database 0 as first ones, after SWAPDB."""
+        self._swapped_at = monotonic()
         for index in self.indexes.values():
             self._former.remember(index)
             self._note_request(index, 0)
@@ -536,7 +538,13 @@ class Catalog:
             self.follower.is_paused, self._shared = True, self._stops
             maximum = self._ctx.runner.memory_limit.maximum
             self.on_stops(
-                {"op": "abandon-index", "builds": builds, "maxmemory": maximum, "needed": needed}
+                {
+                    "op": "abandon-index",
+                    "builds": builds,
+                    "maxmemory": maximum,
+                    "needed": needed,
+                    "at": monotonic(),
+                }
             )
 
     def stops_shared(self) -> None:
@@ -561,7 +569,7 @@ class Catalog:
     def abandon(self, message: AbandonIndex) -> None:
         """Free this shard's part of the builds that some shard has given up."""
         maximum = self._ctx.runner.memory_limit.maximum
-        if maximum != message["maxmemory"]:
+        if maximum != message["maxmemory"] or message["at"] < self._swapped_at:
             return
         if self.follower.may_roll_back:
             self._put_off = [message]  # each names all that its sender has stopped

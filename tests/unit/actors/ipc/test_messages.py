@@ -8,7 +8,7 @@ from actors.ipc import messages
 from actors.ipc.control import REQUEST, Frames
 
 TO_CHILD = """
-abandon-index(builds,maxmemory,needed)
+abandon-index(at,builds,maxmemory,needed)
 cache-scripts(scripts) cached-scripts(bytes) changes() clients(ids,kind) cluster-delete(slots)
 cluster-deliver(messages) cluster-view(before,lost_slots) complete(times,transactions)
 config(changes) demoted() denials() deposed() drain(alone,grace) dropped-slots(slots) end-commits()
@@ -40,7 +40,7 @@ stay() stream-cut(path) stream-switch(on) stuck(shards) survey(slots) sync-all-l
 topology(nodes,shards,slots,version,workers) unblock(error,id) users(caller?,changed,removed)
 """
 TO_ROUTER = """
-abandon-index(builds,maxmemory,needed)
+abandon-index(at,builds,maxmemory,needed)
 admin(args,caller) admit-primary(at?,primary,resync?) begin-admin-block(names) broken(shard)
 cluster-notices(notices) cluster-relay(messages) confirm-block(client) end-admin-block() feed-due()
 find-client(id)

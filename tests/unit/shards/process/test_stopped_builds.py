@@ -37,6 +37,23 @@ def test_the_next_build_is_judged_once_all_shards_have_answered(shard, monkeypat
     assert shard.catalog.stopped() == [b"old"] * stays_full + [b"new"]
 
 
+@pytest.mark.parametrize("swaps", [False, True])
+def test_a_stop_that_was_in_flight_during_a_swap_is_ignored(monkeypatch, swaps):
+    sender, other, messages = SearchShard(), SearchShard(), []
+    for shard in sender, other:
+        shard.ask("HSET a n 1")
+        shard.ask("FT.CREATE i SCHEMA n NUMERIC")
+    sender.catalog.on_stops = messages.append
+    set_full(monkeypatch, True)
+    sender.catalog.run_slice(0)
+    set_full(monkeypatch, False)
+    for shard in sender, other:
+        if swaps:
+            shard.ask("SWAPDB 0 1")
+        shard.catalog.abandon(*messages)
+        assert shard.catalog.stopped() == ([] if swaps else [b"i"])
+
+
 def test_setting_maxmemory_resumes_a_build_that_the_container_stopped(shard, monkeypatch):
     set_full(monkeypatch, False)
     shard.catalog.resume_builds()
