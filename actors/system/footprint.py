@@ -19,6 +19,8 @@ SAVE_BYTES: Final = 32 << 20
 """The most that one shard holds in copies of the keys that change while it writes a snapshot."""
 DATA_SHARE_MAX: Final = 0.8
 """The share of the remaining memory for data. The rest is for clients and fragmentation."""
+CLIENT_BYTES_MIN: Final = 56 << 20
+"""What a plain cache leaves at least. A few hundred writers fill their sockets before it evicts."""
 DEFAULT_BACKLOG_BYTES: Final = 1 << 20
 AOF_PREALLOCATED_BYTES: Final = 8 << 20
 SPARE_DISK_BYTES_MAX: Final = 64 << 20
@@ -82,12 +84,13 @@ def is_plain_cache(settings: Mapping[str, Any]) -> bool:
 def advised_for(available: int, settings: Mapping[str, Any]) -> int:
     """Return the advice. A plain cache can shrink, so it reserves only for what is configured."""
     workers, shards, replication = _counts(settings)
+    usual = advised_maxmemory(available, workers, shards, replication)
     if not is_plain_cache(settings):
-        return advised_maxmemory(available, workers, shards, replication)
+        return usual
     dashboard = DASHBOARD_BYTES * bool(int(settings.get("dashboard-port", 0)))
     rewrites = shards * SAVE_BYTES * (settings.get("appendonly") in (True, "yes"))
-    reserved = process_bytes(workers + shards) + dashboard + rewrites + replication
-    return _data_share(available - reserved)
+    room = available - process_bytes(workers + shards) - dashboard - replication
+    return max(min(_data_share(room - rewrites), (room - CLIENT_BYTES_MIN) >> 20 << 20), usual)
 
 
 def maxmemory_advice(available: int, settings: Mapping[str, Any]) -> str:

@@ -60,11 +60,11 @@ def join(primary):
 def test_the_advice_follows_the_policy(own_server):
     server = start(own_server, 256, *AUTO)
     for setting, advice in (
-        (("maxmemory-policy", "allkeys-lfu"), 124),
+        (("maxmemory-policy", "allkeys-lfu"), 100),
         (("appendonly", "yes"), 99),
-        (("appendonly", "no"), 124),
+        (("appendonly", "no"), 100),
         (("memory-protection", "no"), 79),
-        (("memory-protection", "yes"), 124),
+        (("memory-protection", "yes"), 100),
         (("maxmemory-policy", "volatile-lru"), 79),
         (("maxmemory-policy", "noeviction"), 79),
         (("cache-databases", "allkeys-lru 1"), 79),
@@ -77,13 +77,13 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
     server = start(own_server, 256, *AUTO)
     with MemoryPeak(server.pid) as memory:
         fill(server, 4000)
-        assert megabytes(server) > 122
+        assert megabytes(server) > 98
         assert not re.search(
             "RSS is|Memory is short|maxmemory is", shardctl(server, "doctor").stdout
         )
         assert call(server, "BGSAVE").startswith(b"+")
         until(lambda: write(server, 50, 4000) or info(server, "persistence")["rdb_saves"] == "1")
-        assert megabytes(server) > 115
+        assert megabytes(server) > 92
         assert join(server) > 95
         assert shardctl(server, "shards", "add", 1).returncode == 0
         write(server, 50, 4000)
@@ -93,24 +93,24 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
 
 
 def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(own_server):
-    server = start(own_server, 256, *AUTO)
+    server = start(own_server, 320, *AUTO)
     with MemoryPeak(server.pid) as memory:
         fill(server, 4000)
         assert call(server, "CONFIG", "SET", "appendonly", "yes") == OK
-        until(lambda: write(server, 50, 4000) or megabytes(server) < 100)
+        until(lambda: write(server, 50, 4000) or megabytes(server) < 151)
         until(lambda: info(server, "persistence")["aof_rewrite_in_progress"] == "0")
         assert info(server, "persistence")["aof_last_bgrewrite_status"] == "ok"
-        assert megabytes(server) > 95
+        assert megabytes(server) > 145
         assert shardctl(server, "shards", "add", 1).returncode == 0
         write(server, 50, 4000)
-        assert megabytes(server) > 52
-        assert memory.peak_bytes() < 256 * MB
+        assert megabytes(server) > 100
+        assert memory.peak_bytes() < 320 * MB
 
 
 def test_a_full_plain_cache_upgrades_live(own_server):
     server = start(own_server, 360, *AUTO, "--save", "3600 1")
     fill(server, 20_000)
-    assert megabytes(server) > 205
+    assert megabytes(server) > 201
     assert as_json(server, "upgrade", "--grace", 1)["state"] == "done"
     assert megabytes(server) > 150
 
