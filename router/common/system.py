@@ -179,13 +179,15 @@ def memory(machine: Machine, settings: Settings) -> str | None:
     available = min(available, settings.get("memory-limit") or available)
     installed = (machine.number("proc/meminfo", "MemTotal") or 0) * 1024
     wanted = settings["maxmemory"]
+    if is_automatic := not wanted and settings.get("maxmemory-auto"):
+        settings = {**settings, "replicaof": None}  # it takes the size that it needs as a primary
     advised, advice = advised_for(available, settings), maxmemory_advice(available, settings)
     if wanted > advised:
         return (
             f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so memory "
             f"may run out before the limit is reached. {advice}"
         )
-    if not wanted and settings.get("maxmemory-auto"):
+    if is_automatic:
         return "" if advised else f"maxmemory-auto fails. {advice}"
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (

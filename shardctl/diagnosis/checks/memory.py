@@ -151,7 +151,8 @@ def _sizing(reading: Reading) -> dict[str, Any]:
         "maxmemory-policy": reading.info.get("maxmemory_policy", ""),
         "appendonly": bool(reading.count("aof_enabled")),
         "repl-backlog-size": reading.count("repl_backlog_size"),
-        "replicaof": status.replication.link,
+        # Under maxmemory-auto, a replica takes the size that it needs as a primary.
+        "replicaof": not reading.count("maxmemory_auto") and status.replication.link,
         "sentinel-group": "sentinel_state" in reading.info,
     }
 

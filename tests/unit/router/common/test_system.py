@@ -100,6 +100,13 @@ def test_a_container_without_room_for_data_is_not_advised_maxmemory_0(tmp_path, 
     assert "Provide more memory, or use fewer io-workers and shards" in text
 
 
+@pytest.mark.parametrize(("limit", "fails"), [(156, True), (170, False)])
+def test_a_replica_is_judged_as_maxmemory_auto_sizes_it(tmp_path, config, limit, fails):
+    config.values.update({"shards": 1, "io-workers": 1})
+    config.load(f"memory-limit {limit}mb\nmaxmemory-auto yes\nreplicaof primary 6379")
+    assert bool(list(warnings(config.values, machine(tmp_path)))) == fails
+
+
 def test_the_advice_counts_a_stated_limit_and_the_backlog(tmp_path, config):
     config.values.update({"shards": 1, "io-workers": 1})
     config.load("memory-limit 256mb\nrepl-backlog-size 64mb\nmaxmemory 79mb")

@@ -77,6 +77,13 @@ def test_a_full_server_with_the_advised_maxmemory_is_normal(maxmemory, resident,
     assert bool(found("machine", f"total_system_memory:{4096 * MB} {sizes}")) == is_found
 
 
+@pytest.mark.parametrize("is_automatic", [0, 1])
+def test_a_full_replica_with_the_automatic_maxmemory_is_normal(is_automatic):
+    sizes = f"maxmemory:{3109 * MB} used_memory:{3109 * MB} used_memory_rss:{3600 * MB}"
+    figures = f"{REPLICA} total_system_memory:{4096 * MB} {sizes} maxmemory_auto:{is_automatic}"
+    assert bool(found("machine", figures)) != is_automatic
+
+
 @pytest.mark.parametrize(("free", "is_found"), [(420, False), (400, True)])
 def test_file_pages_do_not_make_the_advised_maxmemory_critical(free, is_found):
     sizes = f"maxmemory:{3109 * MB} used_memory:{3109 * MB} used_memory_rss:{3750 * MB}"
