@@ -72,6 +72,7 @@ def test_resubscribing_replays_no_message_that_was_delivered(shardis, others):
         publisher.send(encode("EVAL", script, 0))
         send(client, "; GET k; ".join(changes))
         output = list(iter(client.read_reply, b"$3\r\nend\r\n"))
+        assert publisher.read_reply() == b"$-1\r\n"  # or the next test could get its message
     assert sum(b"once" in reply for reply in output) <= 1
 
 
