@@ -92,19 +92,22 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
         assert memory.peak_bytes() < 256 * MB
 
 
-def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(own_server):
-    server = start(own_server, 320, *AUTO)
+@pytest.mark.parametrize(("limit", "size", "after_split"), [(256, 99, 52), (320, 150, 100)])
+def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(
+    own_server, limit, size, after_split
+):
+    server = start(own_server, limit, *AUTO)
     with MemoryPeak(server.pid) as memory:
         fill(server, 4000)
         assert call(server, "CONFIG", "SET", "appendonly", "yes") == OK
-        until(lambda: write(server, 50, 4000) or megabytes(server) < 151)
+        until(lambda: write(server, 50, 4000) or megabytes(server) < size + 1)
         until(lambda: info(server, "persistence")["aof_rewrite_in_progress"] == "0")
         assert info(server, "persistence")["aof_last_bgrewrite_status"] == "ok"
-        assert megabytes(server) > 145
+        assert megabytes(server) > size - 4
         assert shardctl(server, "shards", "add", 1).returncode == 0
         write(server, 50, 4000)
-        assert megabytes(server) > 100
-        assert memory.peak_bytes() < 320 * MB
+        assert megabytes(server) > after_split
+        assert memory.peak_bytes() < limit * MB
 
 
 def test_a_full_plain_cache_upgrades_live(own_server):
