@@ -59,6 +59,10 @@ def _kernel_warnings(reading: Reading) -> list[str]:
             reading.settings[name].split() if directive.kind.several else [reading.settings[name]]
         )
         settings[name] = directive.kind.parse(words, None)
+    # The checks take the requested maxmemory, but CONFIG GET shows the one that the server chose.
+    settings["maxmemory-auto"] = bool(reading.count("maxmemory_auto"))
+    if settings["maxmemory-auto"]:
+        settings["maxmemory"] = 0
     machine = Machine(process=str(reading.status.process_id))
     return [text for _, text in warnings(settings, machine)]
 

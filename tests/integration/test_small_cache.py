@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from tests.support.diagnosis import doctor
 from tests.support.memory_peak import MemoryPeak
 from tests.support.patience import until
 from tests.support.replicas import OK, PROMPT, call, info
@@ -147,3 +148,24 @@ def test_a_cache_beside_data_that_must_stay_makes_room(own_server, kept_mb):
         assert megabytes(server) > 130
         assert join(server) > max(kept_mb, 95)
         assert memory.peak_bytes() < 256 * MB
+
+
+def doctor_on_maxmemory(server):
+    report = doctor(server, "--sample", 0)
+    texts = (one["what"] for one in report["findings"] + report["notes"] if one["name"] == "kernel")
+    return " ".join(text for text in texts if "maxmemory" in text)
+
+
+@pytest.mark.parametrize("limit_mb", [170, 256])
+def test_doctor_accepts_the_automatic_maxmemory_of_a_replica(own_server, limit_mb):
+    primary = start(own_server, limit_mb, *AUTO)
+    replica = start(own_server, limit_mb, *AUTO, "--replicaof", "127.0.0.1", str(primary.port))
+    until(lambda: info(replica)["master_link_status"] == "up")
+    assert doctor_on_maxmemory(replica) == ""
+    assert call(replica, "CONFIG", "SET", "maxmemory", "150mb") == OK
+    assert doctor_on_maxmemory(replica).startswith(f"maxmemory is 150 MB with only {limit_mb} MB")
+
+
+@pytest.mark.parametrize("limit_mb", [150, 256])
+def test_doctor_notices_that_maxmemory_auto_is_off(own_server, limit_mb):
+    assert doctor_on_maxmemory(start(own_server, limit_mb)).startswith("maxmemory is not set")
