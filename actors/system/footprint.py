@@ -19,7 +19,7 @@ SAVE_BYTES: Final = 32 << 20
 """The most that one shard holds in copies of the keys that change while it writes a snapshot."""
 DATA_SHARE_MAX: Final = 0.8
 """The share of the remaining memory for data. The rest is for clients and fragmentation."""
-CLIENT_BYTES_MIN: Final = 56 << 20
+CLIENT_BYTES_MIN: Final = 77 << 20
 """What a plain cache leaves at least. A few hundred writers fill their sockets before it evicts."""
 DEFAULT_BACKLOG_BYTES: Final = 1 << 20
 AOF_PREALLOCATED_BYTES: Final = 8 << 20

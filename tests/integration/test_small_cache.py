@@ -59,41 +59,42 @@ def join(primary):
 
 
 def test_the_advice_follows_the_policy(own_server):
-    server = start(own_server, 256, *AUTO)
+    server = start(own_server, 512, *AUTO)
     for setting, advice in (
-        (("maxmemory-policy", "allkeys-lfu"), 100),
-        (("appendonly", "yes"), 99),
-        (("appendonly", "no"), 100),
-        (("memory-protection", "no"), 79),
-        (("memory-protection", "yes"), 100),
-        (("maxmemory-policy", "volatile-lru"), 79),
-        (("maxmemory-policy", "noeviction"), 79),
-        (("cache-databases", "allkeys-lru 1"), 79),
+        (("maxmemory-policy", "allkeys-lfu"), 329),
+        (("appendonly", "yes"), 304),
+        (("appendonly", "no"), 329),
+        (("memory-protection", "no"), 284),
+        (("memory-protection", "yes"), 329),
+        (("maxmemory-policy", "volatile-lru"), 284),
+        (("maxmemory-policy", "noeviction"), 284),
+        (("cache-databases", "allkeys-lru 1"), 284),
     ):
         assert call(server, "CONFIG", "SET", *setting) == OK
         until(lambda advice=advice: megabytes(server, "maxmemory") == advice)
 
 
-def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server):
-    server = start(own_server, 256, *AUTO)
+@pytest.mark.parametrize(("limit", "size"), [(256, 79), (320, 143)])
+def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server, limit, size):
+    server = start(own_server, limit, *AUTO)
     with MemoryPeak(server.pid) as memory:
         fill(server, 4000)
-        assert megabytes(server) > 98
+        assert megabytes(server) > size - 2
         assert not re.search(
             "RSS is|Memory is short|maxmemory is", shardctl(server, "doctor").stdout
         )
         assert call(server, "BGSAVE").startswith(b"+")
         until(lambda: write(server, 50, 4000) or info(server, "persistence")["rdb_saves"] == "1")
-        assert megabytes(server) > 92
-        assert join(server) > 95
+        assert megabytes(server) > size - 8
+        assert join(server) > size - 5
         assert shardctl(server, "shards", "add", 1).returncode == 0
         write(server, 50, 4000)
-        assert megabytes(server) > 75
+        assert megabytes(server) > size - 25
         until(lambda: "RSS is" not in shardctl(server, "doctor").stdout, 10)
-        assert memory.peak_bytes() < 256 * MB
+        assert memory.peak_bytes() < limit * MB
 
 
-@pytest.mark.parametrize(("limit", "size", "after_split"), [(256, 99, 52), (320, 150, 100)])
+@pytest.mark.parametrize(("limit", "size", "after_split"), [(256, 79, 52), (400, 214, 164)])
 def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(
     own_server, limit, size, after_split
 ):
@@ -114,7 +115,7 @@ def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(
 def test_a_full_plain_cache_upgrades_live(own_server):
     server = start(own_server, 360, *AUTO, "--save", "3600 1")
     fill(server, 20_000)
-    assert megabytes(server) > 201
+    assert megabytes(server) > 180
     assert as_json(server, "upgrade", "--grace", 1)["state"] == "done"
     assert megabytes(server) > 150
 

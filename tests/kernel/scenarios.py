@@ -19,7 +19,7 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient, bulk, encode, parse
 
 QUEUES = 8
-MAXMEMORY = {(256, False): 79, (256, True): 100, (512, False): 284, (512, True): 329}
+MAXMEMORY = {(256, False): 79, (256, True): 79, (512, False): 284, (512, True): 329}
 """In MiB, by the limit and whether the cache is plain."""
 
 

@@ -38,7 +38,7 @@ from tests.support.slow_link import SlowLink
 from tests.support.soak import scaled
 
 MB = 1 << 20
-LIMIT = scaled(352, 512) * MB
+LIMIT = scaled(373, 512) * MB
 NOISE = Random(1).randbytes(1 << 16)
 BATCH = 100
 KEPT_SHARE_MIN = 0.6

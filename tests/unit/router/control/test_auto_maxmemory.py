@@ -70,10 +70,10 @@ def test_a_higher_limit_never_gives_less(monkeypatch, cpus):
 @pytest.mark.parametrize(
     ("setting", "advice"),
     [
-        ({}, (100, 329, 1558)),
+        ({}, (79, 329, 1558)),
         ({"dashboard-port": 8080}, (79, 309, 1538)),
-        ({"appendonly": True}, (99, 304, 1532)),
-        ({"appendonly": False}, (100, 329, 1558)),
+        ({"appendonly": True}, (79, 304, 1532)),
+        ({"appendonly": False}, (79, 329, 1558)),
         ({"sentinel-group": "main"}, (63, 226, 1455)),
         ({"maxmemory-policy": "volatile-lru"}, (79, 242, 1471)),
     ],
@@ -89,7 +89,7 @@ def test_only_a_plain_cache_needs_no_reserves(monkeypatch, setting, advice):
     assert (found[256], found[512], found[2048]) == advice
 
 
-@pytest.mark.parametrize(("limit", "advice"), [(156, 0), (192, 36), (379, 223), (385, 228)])
+@pytest.mark.parametrize(("limit", "advice"), [(156, 0), (192, 28), (320, 143), (490, 312)])
 def test_a_small_plain_cache_leaves_room_for_its_clients(limit, advice):
     values = {"shards": 1, "io-workers": 1, "maxmemory-policy": "allkeys-lru"}
     assert advised_for(limit << 20, values) == advice << 20
