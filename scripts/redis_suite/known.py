@@ -151,6 +151,10 @@ FAILURES = {
     "XREADGROUP ACK would propagate entries-read.*Expected '[12]?' to": (
         "The test reads from the replica without waiting for it to catch up."
     ),
+    "SHUTDOWN NOSAVE can kill a timedout script.*Expected 'BUSY": (
+        "An earlier test turns the AOF on, and does not wait for its first rewrite. Until that "
+        "ends, `SHUTDOWN` needs `FORCE`, as in Redis."
+    ),
     "Test listpack debug listpack": "`DEBUG LISTPACK` refuses a hash with field TTLs.",
     r"hash-field-expire: .*propagat.*Expected '(hdel|hpexpireat|\{select)": (
         "`HEXPIRE` is propagated without its condition, and expired fields as a single `HDEL`."
