@@ -7,12 +7,12 @@ from unittest import mock
 from tests.kernel import scenarios, service
 from tests.kernel.service import MIB, NOISE, OK, call, info
 
-PAGE = NOISE[:16_400] + b"<td>a cell</td>\n" * 2100
+PAGE = NOISE[:12_400] + b"<td>a cell</td>\n" * 2350
 MEGABYTES = 256
 
 
 def run_compressed(scenario: str, *arguments: int) -> None:
-    """Run one of the usual scenarios on a plain cache, with pages that compress to a third."""
+    """Run one of the usual scenarios on a plain cache, with pages that compress to a quarter."""
     service.start(MEGABYTES, is_plain=True)
     assert call("CONFIG", "SET", "compress-strings", "yes") == OK
     with mock.patch.object(service, "PAGE", PAGE):
