@@ -103,6 +103,9 @@ cdef class HeapSweep:
 
     malloc does not list its free chunks, so the sweep allocates them, largest first, and drops
     their pages. It holds each block until the end, so that malloc hands out a different one next.
+
+    Allocating a block touches a page. So a large chunk that becomes free meanwhile must not be cut
+    into small blocks, and each success is followed by an attempt at twice the size.
     """
 
     cdef uintptr_t heap_start
@@ -142,6 +145,7 @@ cdef class HeapSweep:
         block[0] = self.held
         self.held = block
         self.undropped_end = <char *>block + self.block_bytes
+        self.block_bytes = min(2 * self.block_bytes, <size_t>BLOCK_BYTES_MAX)
 
     cdef void _drop_some(self) noexcept:
         cdef char *first = <char *>(self.held + 1)
