@@ -5,6 +5,9 @@ It also handles the vote requests and hello messages of other sentinels.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.glob import match
@@ -21,12 +24,14 @@ from sentinel.commands.common import (
     subcommand,
 )
 from sentinel.config.options import BAD_PORT, BAD_QUORUM, DUPLICATE_NAME
-from sentinel.core import election, failover, fencing, gossip, membership
+from sentinel.core import election, failover, fencing, gossip, membership, polling
 from sentinel.core.address import PORT_MAX, literal_ip
+from sentinel.core.environment import NEVER
 from sentinel.core.events import notify
 from sentinel.core.messages import HELLO_CHANNEL
-from sentinel.core.model import Vote
+from sentinel.core.model import Group, Vote
 from sentinel.core.selection import best_replica
+from sentinel.core.state import State
 from sentinel.runtime.service import Service
 
 
@@ -72,11 +77,30 @@ async def reset(service: Service, caller: Caller, args: list[bytes], reply: Repl
     reply.integer(len(groups))
 
 
+async def _refresh_reports(state: State, group: Group) -> None:
+    """Poll the servers that set `sentinel-group`, and wait up to one polling period for them.
+
+    Their last reports may predate the `ready` or `active` that the caller has just seen.
+    """
+    replies: list[asyncio.Event] = []
+    for server in group.servers:
+        if server.asks_sentinels and server.link.ready and not server.is_down:
+            replies.append(asyncio.Event())
+            server.polled_at = NEVER
+            polling.poll(state, group, server, replies[-1].set)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(polling.URGENT_PERIOD_MS / 1000):
+            for one in replies:
+                await one.wait()
+
+
 @subcommand("FAILOVER", -3)
 async def force_failover(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Start a failover now, without an election; with COORDINATED, one that loses no writes."""
     if len(args) > 4:
         raise error("wrong number of arguments for 'sentinel|failover' command")
+    await _refresh_reports(service.state, group_named(service.state, args[2]))
+    # Look the group up again, because another client may have removed it meanwhile.
     group, coordinated = group_named(service.state, args[2]), len(args) == 4
     if coordinated and args[3].lower() != b"coordinated":
         raise error("Unknown failover option specified")
