@@ -6,7 +6,7 @@ It also handles the vote requests and hello messages of other sentinels.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+from typing import Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
@@ -33,6 +33,8 @@ from sentinel.core.model import Group, Vote
 from sentinel.core.selection import best_replica
 from sentinel.core.state import State
 from sentinel.runtime.service import Service
+
+RECHECK_SECONDS: Final = 0.01
 
 
 @subcommand("MONITOR", 6)
@@ -78,20 +80,25 @@ async def reset(service: Service, caller: Caller, args: list[bytes], reply: Repl
 
 
 async def _refresh_reports(state: State, group: Group) -> None:
-    """Poll the servers that set `sentinel-group`, and wait up to one polling period for them.
+    """Poll the servers that may set `sentinel-group`, and wait up to one polling period for them.
 
-    Their last reports may predate the `ready` or `active` that the caller has just seen.
+    Their last reports may predate the `ready` or `active` that the caller has just seen, and a
+    sentinel that has just learned of a failover has none.
     """
-    replies: list[asyncio.Event] = []
-    for server in group.servers:
-        if server.asks_sentinels and server.link.ready and not server.is_down:
-            replies.append(asyncio.Event())
-            server.polled_at = NEVER
-            polling.poll(state, group, server, replies[-1].set)
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(polling.URGENT_PERIOD_MS / 1000):
-            for one in replies:
-                await one.wait()
+    since = state.now
+    while not group.failover and state.now - since < polling.URGENT_PERIOD_MS:
+        awaited = [
+            one
+            for one in group.servers
+            if (one.asks_sentinels or one.reported_at == NEVER) and not one.is_down
+            if one.polled_at < since or one.answered_at is None
+        ]
+        if not awaited:
+            return
+        for server in awaited:
+            if server.answered_at is not None:  # one INFO at a time
+                server.polled_at = NEVER
+        await asyncio.sleep(RECHECK_SECONDS)
 
 
 @subcommand("FAILOVER", -3)

@@ -181,6 +181,16 @@ def test_a_planned_switch_works_right_after_the_directive_changes(fleet, before,
     increment(group, group.primary(), 2)
 
 
+def test_a_planned_switch_waits_for_a_new_sentinels_first_reports(fleet):
+    group = Group(fleet, lines=[ON] * 3)
+    a, *_ = await_active(group)
+    increment(group, a, 1)
+    assert group.sentinel.ask("SENTINEL RESET main") == "1"
+    assert group.sentinel.ask("SENTINEL FAILOVER main") == "OK"
+    group.until(lambda: group.sentinel.primary_port() != a.port)
+    increment(group, await_active(group)[0], 2)
+
+
 def test_a_planned_switch_goes_by_the_current_priorities(fleet):
     group = Group(fleet)
     a = group.primary()
