@@ -82,7 +82,10 @@ def _switch(target: Target, group: str) -> tuple[str, str, str]:
             time.sleep(POLL_SECONDS)
     old, new = (f"{one['ip']}:{one['port']}" for one in (before, after))
     if old == new:
-        refuse(f"Failover aborted: {old} is still the primary. See the log of {sentinel.target}.")
+        refuse(
+            f"Failover aborted: {old} is still the primary, unless another sentinel is replacing "
+            f"it. See the log of {sentinel.target}."
+        )
     return group, old, new
 
 
