@@ -1,9 +1,9 @@
-# Needs python3 (3.11 to 3.14, with headers), a C compiler and make; the rest installs itself into
+# Needs Python 3.14 (with headers), a C compiler and make; the rest installs itself into
 # .venv. `make VENV=` uses the interpreter as it is instead. Options go into ARGS and TESTS:
 #   make serve ARGS="--port 7000 --shards 4"      make test TESTS=tests/unit
 
 SHELL := /bin/bash
-PYTHON ?= python3
+PYTHON ?= $(if $(shell command -v python3.14),python3.14,python3)
 VENV ?= .venv
 ARGS ?=
 TESTS ?= tests
@@ -108,7 +108,7 @@ release: .stamps/release
 	@ls dist/*
 
 constraints: .stamps/test
-	@$(PY) -m uv pip compile -q pyproject.toml --extra s3 --extra build --universal --python-version 3.11 \
+	@$(PY) -m uv pip compile -q pyproject.toml --extra s3 --extra build --universal --python-version 3.14 \
 		--upgrade --no-annotate --custom-compile-command "make constraints" -o deploy/docker/constraints.txt
 
 image:
@@ -157,10 +157,9 @@ test-distributed: TESTERS = 3
 test-distributed: $(PROBES) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) --dist worksteal $(call SELECT,distributed and not slow)
 
-# Install a wheel in an empty environment and start the server: once built from the sdist for the
-# newest supported Python, if that can be installed, and once with the lowest dependency versions.
+# Install a wheel in an empty environment and start the server: once built from the sdist, and
+# once with the lowest dependency versions.
 test-wheel: $(PROBES) .stamps/test
-	@$(PY) -m scripts.oracles python314
 	@$(PY) -m pytest -n 2 -p no:benchmark -q -m slow --timeout=1800 tests/meta/test_packaging.py $(ARGS)
 
 # Needs root on Debian, and qemu-system-x86.
@@ -283,7 +282,7 @@ clean:
 # out after a minute. `make VENV=` installs into the interpreter given, if its system lets pip do so.
 .stamps/python:
 	@mkdir -p .stamps
-	@command -v $(PYTHON) >/dev/null || { echo "$(PYTHON) is missing: install Python 3.11 to 3.14"; exit 1; }
+	@command -v $(PYTHON) >/dev/null || { echo "$(PYTHON) is missing: install Python 3.14"; exit 1; }
 	@$(PYTHON) scripts/check_machine.py "$(VENV)"
 	@if test -n "$(VENV)"; \
 	then rm -rf $(VENV) && $(PYTHON) -m venv $(VENV) && echo $(VENV)/bin/python > $@; \

@@ -67,7 +67,7 @@ class MemoryStore:
     def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]:
         return ((name, str(hash(self.objects[name]))) for name in self.names(prefix))
 
-    def read(self, name: str) -> Generator[bytes, None, None]:
+    def read(self, name: str) -> Generator[bytes]:
         self.requests["get"] += 1
         if (data := self.objects.get(name)) is None:
             raise MissingError(f"{self}/{name}: no such object")

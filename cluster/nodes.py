@@ -86,7 +86,7 @@ def read_port_offsets(path: str, size: int) -> list[int]:
     try:
         text = Path(path).read_text("utf-8", "replace")
         identities = parse(text)
-    except (OSError, NodesFileError):  # `NodesFile.open` reports the error
+    except OSError, NodesFileError:  # `NodesFile.open` reports the error
         text, identities = "", []
     return [one.port_offset for one in resized(identities, size, parse_going(text, identities))]
 
@@ -161,7 +161,7 @@ def require_closed(path: str) -> None:
     try:
         text = Path(path).read_text("utf-8", "replace")
         is_open = bool(parse_open(text, parse(text)))
-    except (OSError, NodesFileError):
+    except OSError, NodesFileError:
         return
     if is_open:
         raise NodesFileError(

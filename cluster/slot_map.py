@@ -68,7 +68,7 @@ def owners_of(slots: Slots) -> list[int]:
 
 def ranges_of(owners: Sequence[int]) -> Slots:
     """Convert a list of each slot's owner into slot ranges."""
-    bounds = compress(range(1, len(owners)), map(ne, owners, islice(owners, 1, None)))
+    bounds = compress(range(1, len(owners)), map(ne, owners, islice(owners, 1, None), strict=False))
     firsts = [0, *bounds]
     ends = [*firsts[1:], len(owners)]
     return [(first, end - 1, owners[first]) for first, end in zip(firsts, ends, strict=True)]

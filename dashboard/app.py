@@ -291,7 +291,7 @@ class Pages:
         """Return whether the server accepts clients without a password."""
         try:
             secret, _ = await self.sessions.enter(Credentials())
-        except (Refusal, OSError):
+        except Refusal, OSError:
             return False
         self.sessions.forget(secret)
         return True

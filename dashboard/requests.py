@@ -89,7 +89,7 @@ def basic_credentials(request: Request) -> Credentials | None:
         return None
     try:
         user, _, password = base64.b64decode(text, validate=True).decode().partition(":")
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         raise HTTPException(400, "Malformed Authorization header.") from None
     return Credentials(user, password)
 
@@ -103,7 +103,7 @@ async def body_of(request: Request) -> dict[str, Any]:
             raise HTTPException(413, "Request body too large.")
     try:
         found = json.loads(data or b"{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict):
         raise HTTPException(400, "Expected a JSON object.")

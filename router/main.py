@@ -211,7 +211,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         logger.critical("%s", error)
         members.close()
         return 1
-    except (TooFewDescriptors, ListenError):
+    except TooFewDescriptors, ListenError:
         members.close()
         return 1
     except (OSError, LayoutError) as error:

@@ -13,8 +13,7 @@ import sys
 import sysconfig
 import tempfile
 
-OLDEST = (3, 11)
-NEWEST = (3, 14)
+SUPPORTED = (3, 14)
 
 
 def missing(venv):
@@ -22,19 +21,19 @@ def missing(venv):
 
     `venv` is the path of the virtual environment that the build will create, or "" for none.
     """
-    found, oldest = (".".join(map(str, version[:2])) for version in (sys.version_info, OLDEST))
-    if sys.version_info < OLDEST:
-        yield f"Python {found} is too old: {oldest} or later is needed (make PYTHON=...)"
+    found, needed = (".".join(map(str, version[:2])) for version in (sys.version_info, SUPPORTED))
+    if sys.version_info < SUPPORTED:
+        yield f"Python {found} is too old: {needed} is needed (make PYTHON=...)"
         return
-    if sys.version_info[:2] > NEWEST and os.environ.get("SHARDIS_UNTESTED_PYTHON") != "1":
+    if sys.version_info[:2] > SUPPORTED and os.environ.get("SHARDIS_UNTESTED_PYTHON") != "1":
         yield (
-            f"Python {found} is untested: use {oldest} to {NEWEST[0]}.{NEWEST[1]} "
+            f"Python {found} is untested: use {needed} "
             "(make PYTHON=...), or set SHARDIS_UNTESTED_PYTHON=1 to build anyway"
         )
     if not has_glibc():
         yield (
             "shardis needs Linux with glibc, and does not build with musl, as on Alpine: "
-            "use a Debian-based image such as python:3.13-slim"
+            "use a Debian-based image such as python:3.14-slim"
         )
         return
     if venv and not has_venv():

@@ -38,7 +38,6 @@ RELEASES: Final = {
     "redis72": Release("redis-server", "7.2", ("7.2.", "7.0.")),
     "redis8": Release("redis-server", "8.8", ("8.",)),
     "valkey9": Release("valkey-server", "9.1", ("9.",)),
-    "python311": Release("python", "3.11", ("3.11.",)),
     "python314": Release("python", "3.14", ("3.14.",)),
 }
 

@@ -54,7 +54,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return finished.show()
     except (ConfigError, OSError, RenameError, UsersError) as error:
         return Finished(1, f"{error}\n", error=True).show()
-    except (ListenError, TlsError, TooFewDescriptors):
+    except ListenError, TlsError, TooFewDescriptors:
         return 1  # already logged
 
 

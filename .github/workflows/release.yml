@@ -50,15 +50,17 @@ jobs:
     steps:
       - run: >-
           apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git make
-          gcc libc6-dev python3-dev python3-venv gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          gcc libc6-dev gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
       - uses: actions/checkout@v5
-      - run: git config --global --add safe.directory "$PWD" && make test-arm ARGS=--fail-on-skip
+      - uses: mamba-org/setup-micromamba@v3
+      - run: micromamba create --yes --prefix /opt/python --override-channels --channel conda-forge python=3.14
+      - run: git config --global --add safe.directory "$PWD" && make test-arm PYTHON=/opt/python/bin/python ARGS=--fail-on-skip
 
   wheels:
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: [cp311, cp312, cp313, cp314]
+        python: [cp314]
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v5

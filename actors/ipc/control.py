@@ -26,7 +26,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgpack
 
@@ -53,7 +53,6 @@ DISK_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.
 
 _log = logging.getLogger("shardis")
 
-M = TypeVar("M", bound=Mapping[str, object], contravariant=True)
 """The type of the messages that a link sends. See messages.py."""
 OnRequest = Callable[[Any], "Any | Awaitable[Any]"]
 
@@ -171,7 +170,7 @@ def _failed(error: Exception) -> asyncio.Future[Any]:
     return future
 
 
-class ControlLink(asyncio.Protocol, Generic[M]):
+class ControlLink[M: Mapping[str, object]](asyncio.Protocol):
     """One end of the request/reply connection between the router and a child process.
 
     `on_request` is called with each incoming request or notification, in arrival order. It returns

@@ -14,23 +14,20 @@ from functools import cache
 from typing import (
     TYPE_CHECKING,
     Any,
-    Generic,
     Literal,
     NotRequired,
     TypedDict,
     TypeGuard,
-    TypeVar,
     get_args,
 )
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-T = TypeVar("T")
 Published = tuple[bytes, bytes, bool]  # channel, payload, and whether it is a shard channel
 
 
-class Op(TypedDict, Generic[T]):
+class Op[T](TypedDict):
     op: T
 
 
@@ -44,7 +41,7 @@ def operations(kind: Any) -> frozenset[str]:
     return frozenset().union(*({x} if isinstance(x, str) else operations(x) for x in parts))
 
 
-def is_a(message: Mapping[str, object], kind: TypeForm[T]) -> TypeGuard[T]:
+def is_a[T](message: Mapping[str, object], kind: TypeForm[T]) -> TypeGuard[T]:
     """Return whether `message` has the message type `kind`, judging by its "op" field.
 
     Call this in an `if`, not in the guard of a `case`, where it slows mypy down by a second.

@@ -205,5 +205,5 @@ def _read(*path: Path | str) -> str:
             return os.read(descriptor, 1 << 15).decode().strip()
         finally:
             os.close(descriptor)
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""

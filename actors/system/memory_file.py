@@ -37,5 +37,5 @@ def _libc_memfd_create(name: str) -> int:
         import ctypes
 
         return int(ctypes.CDLL(None).memfd_create(name.encode(), MFD_CLOEXEC))
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return -1

@@ -41,7 +41,7 @@ def resident_bytes(pid: int) -> int:
             return int(os.read(descriptor, STATM_BYTES_MAX).split()[1]) * PAGE_BYTES
         finally:
             os.close(descriptor)
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0
 
 
@@ -82,5 +82,5 @@ def processor_seconds(pid: int) -> tuple[float, float]:
         with open(f"/proc/{pid}/stat", "rb") as file:
             fields = file.read().rpartition(b")")[2].split()  # the process name may contain spaces
             return int(fields[11]) / TICKS_PER_SECOND, int(fields[12]) / TICKS_PER_SECOND
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0.0, 0.0

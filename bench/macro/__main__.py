@@ -54,7 +54,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.macro import (
     busy_saves,
@@ -103,9 +103,6 @@ from bench.macro.type_cases import BIG_ZSET, LOGGED, SCRIPTS, SEVERAL_KEYS, TYPE
 from bench.macro.workloads import MIXED, WORKLOADS, Workload
 from scripts import oracles
 
-Measured = TypeVar(
-    "Measured", Case, LargeCase, busy_shards.Request, few_clients.Load, transactions.Rate, Workload
-)
 CASES = {
     "types": TYPES,
     "commands": COMMANDS,
@@ -276,7 +273,9 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     return [known[name] for name in names] + [with_options(text) for text in chosen.row]
 
 
-def select_cases(chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[Measured]:
+def select_cases[
+    Measured: (Case, LargeCase, busy_shards.Request, few_clients.Load, transactions.Rate, Workload)
+](chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[Measured]:
     """Return the cases that --cases names, or all of them by default. Exits on an unknown name."""
     known = {case.name: case for case in cases}
     names = chosen.cases.split(",") if chosen.cases else list(known)

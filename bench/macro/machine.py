@@ -21,7 +21,7 @@ def _output(*command: str) -> str:
         done = subprocess.run(
             command, capture_output=True, text=True, cwd=ROOT, timeout=10, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return done.stdout.strip() if done.returncode == 0 else ""
 

@@ -15,7 +15,7 @@ def _stat(pid: int) -> list[str] | None:
     """Return the fields of /proc/PID/stat from the state on, or None if the process is gone."""
     try:
         text = (PROC / str(pid) / "stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return text.rpartition(")")[2].split()
 
@@ -81,7 +81,7 @@ def _sum_kib(roots: list[int], file: str, field: str) -> int:
         for pid in tree(root):
             try:
                 lines = (PROC / str(pid) / file).read_text().splitlines()
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
             for line in lines:
                 if line.startswith(field):

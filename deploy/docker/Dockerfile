@@ -3,7 +3,7 @@
 #
 # The build stage compiles the extensions. The images have no compiler or source tree. This file
 # needs nothing from BuildKit, so Docker can build it without buildx.
-ARG PYTHON=3.13
+ARG PYTHON=3.14
 
 # Only what goes into the wheel, so that any other edit leaves the build stage in the cache.
 FROM python:${PYTHON}-slim-trixie AS source

@@ -167,7 +167,7 @@ def resume_repairs(root: Path, directories: Collection[Path]) -> None:
             fits = all(edit.fits(root) for edit in edits)
         except FileNotFoundError:  # another shard has just finished this repair
             continue
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise LogError(f"{path} is corrupt. Restore it, or delete it") from None
         if fits:
             logger.warning("Resuming the interrupted AOF recovery in %s", path.parent)

@@ -104,7 +104,7 @@ class ScannedLog:
         for offset, start, sequence, line in notes:
             try:
                 self._record_annotation(offset, start, sequence, line.split())
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 raise self._invalid_annotation(offset) from None
         self.position = Position(self.generation.id, reader.sequence)
         self.fsynced, self.last_number = reader.fsynced, reader.last_number

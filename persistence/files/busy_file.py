@@ -24,7 +24,7 @@ def read_busy(directory: Path, shards: int) -> Units:
     try:
         head, *lines = (directory / BUSY_FILE).read_text("ascii").splitlines()
         units = [(float(share), tuple(map(int, slots))) for share, *slots in map(str.split, lines)]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     is_valid = all(
         0 <= share <= 1 and slots and all(0 <= slot < SLOTS for slot in slots)

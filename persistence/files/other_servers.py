@@ -56,7 +56,7 @@ def _process(pid: int) -> Process | None:
         # A zombie main thread is not enough: another thread may still be closing the files.
         if state in "ZX" and len(list((PROCESSES / f"{pid}/task").iterdir())) <= 1:
             return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return Process(pid, head.partition("(")[2], int(parent), bool(int(flags) & PF_EXITING))
 

@@ -73,7 +73,7 @@ def _is_committed(pending: Path, manifest: Manifest) -> bool:
     """Whether the temporary RDB file `pending` belongs to the snapshot in `manifest`."""
     try:
         stamp = read_stamp(pending)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     # Compare save IDs, since the snapshot number in the file's name is not enough. A manifest from
     # a backup may have the same number as the leftovers of an unrelated save.

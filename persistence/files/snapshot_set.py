@@ -221,7 +221,7 @@ def fallback_advice(directory: Path, name: str) -> str:
         if manifest is None:
             return ""
         standing = merged_copy.standing(directory, name, manifest)
-    except (LayoutError, OSError):
+    except LayoutError, OSError:
         return ""
     if standing in (merged_copy.Standing.ABSENT, merged_copy.Standing.RESTORED):
         return ""

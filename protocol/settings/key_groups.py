@@ -144,7 +144,9 @@ class KeyGroups:
             return cls()
         if not words or len(words) % 2:
             raise RuleError(f"expected a prefix and a number of colons, or '{NONE}'")
-        return cls.of(map(Rule.parse, map(bytes_of, words[::2]), map(bytes_of, words[1::2])))
+        return cls.of(
+            map(Rule.parse, map(bytes_of, words[::2]), map(bytes_of, words[1::2]), strict=False)
+        )
 
     def with_learned(self, learned: Iterable[Rule]) -> KeyGroups:
         """Return a copy whose learned (server-chosen) rules are replaced by `learned`.

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, fields, replace
 from enum import IntEnum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from replication.election.rules import SKIPPED, Rule
 
@@ -24,8 +24,6 @@ FIELD: Final = "sync_member"
 NONE: Final = -1
 MEMBERS_MIN: Final = 3
 PAIR: Final = re.compile(r"(\w+)=(-1|\d{1,18})")
-
-K = TypeVar("K")
 
 
 class Mode(IntEnum):
@@ -91,7 +89,7 @@ NAMES: Final = tuple(field.name for field in fields(Ballot))
 REQUIRED: Final = frozenset(NAMES) - {"group"}
 
 
-def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
+def choose[K](ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
     """Return the server that should become the primary, or None if that cannot be decided yet.
 
     `ballots` maps each server to its report, and the server with the newest data wins. `named` is
@@ -129,7 +127,7 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
     return not has_stopped and len(ballots) < max(one.members for one in ballots)
 
 
-def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
+def _recover[K](ballots: Mapping[K, Ballot], named: K) -> K | None:
     """Pick the new primary when every server has reported, but several may have lost data.
 
     Return the server with the newest undamaged data. If it is unclear which one that is, return
@@ -155,7 +153,7 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
     return named if named in unplaced or (is_new_group and named in intact) else None
 
 
-def _most_recent(ballots: Mapping[K, Ballot], named: K) -> K | None:
+def _most_recent[K](ballots: Mapping[K, Ballot], named: K) -> K | None:
     """Return the server in `ballots` that has the newest data.
 
     That is the last primary, unless it is absent or has provably lost writes. Otherwise, it is the

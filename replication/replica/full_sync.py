@@ -185,7 +185,7 @@ class FullSync:
                 while data := await self._read(payload):
                     await loading.feed(data)
                 await uninterrupted(self._commit(loading))
-            except (LinkError, RdbError):
+            except LinkError, RdbError:
                 logger.warning("Internal error in RDB reading offset %d", loading.rdb.position)
                 logger.warning("Failed trying to load the MASTER synchronization DB from socket")
                 logger.info("%s Discarding temporary DB in background", PREFIX)

@@ -102,7 +102,7 @@ class Recording:
         try:
             connection.connect(str(self._path))
             socket.send_fds(connection, [b"!"], [self._ring_fd])
-        except (ConnectionError, FileNotFoundError):  # the replicator is gone
+        except ConnectionError, FileNotFoundError:  # the replicator is gone
             self._replicator_left()
             return
         connection.setblocking(False)

@@ -125,7 +125,7 @@ async def _read_frame(reader: asyncio.StreamReader) -> tuple[int, ...]:
 async def _read(reader: asyncio.StreamReader, length: int) -> bytes:
     try:
         return await reader.readexactly(length)
-    except (asyncio.IncompleteReadError, OSError):
+    except asyncio.IncompleteReadError, OSError:
         raise SyncError(ABORTED) from None
 
 

@@ -40,7 +40,7 @@ class Machine:
         """Return a file's text, or "" if it cannot be read."""
         try:
             return (self.root / path).read_text().strip()
-        except (OSError, UnicodeDecodeError):
+        except OSError, UnicodeDecodeError:
             return ""
 
     def number(self, path: str, name: str) -> int | None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from protocol.commands import CommandTable
@@ -54,9 +54,6 @@ if TYPE_CHECKING:
     from router.control.topology.slot_migration.migrateslots import Migrations
     from router.control.topology.slot_migration.mover import SlotMover
     from router.control.user_changes import UserChanges
-
-
-T = TypeVar("T")
 
 
 class Components:
@@ -101,7 +98,7 @@ class Components:
     supervised_by: str  # the init system that supervises the server, or "no"
 
 
-def inject(function: Callable[..., T], components: object, **given: object) -> T:
+def inject[T](function: Callable[..., T], components: object, **given: object) -> T:
     """Call `function` with arguments chosen by parameter name, and return its result.
 
     For example, a parameter named `saver` gets `given["saver"]`, or else `components.saver`. A

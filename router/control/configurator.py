@@ -355,7 +355,7 @@ class Configurator:
         try:
             await self.moves.ownership.keep_map()
             await self.rewriter.begin_log(in_exec)
-        except (MoveError, SaveError):
+        except MoveError, SaveError:
             off = {"appendonly": False}
             self.rewriter.switched(False)
             self.config.commit(off)

@@ -129,7 +129,7 @@ class History:
             return cls(
                 before, after, _number(fields["merged_at"]), hold, _load(fields.get("failed"))
             )
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             return cls()
 
 

@@ -59,7 +59,7 @@ class WorkerNode:
             for slot in slots:
                 while await self._step(partial(self._delete_some, slot)):
                     pass
-        except (CommandError, ShardLost):
+        except CommandError, ShardLost:
             return False
         return True
 

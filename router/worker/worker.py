@@ -436,7 +436,7 @@ class Worker(Host):
         """
         try:
             found = await self.loop.getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return []
         return sorted({str(entry[4][0]) for entry in found}, key=lambda ip: (":" in ip, ip))
 

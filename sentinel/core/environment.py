@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 NEVER: Final = -(2**80)
 """The time of an event that has never happened. Every configurable period has elapsed since."""
@@ -15,7 +15,7 @@ class ErrorReply:
     text: str
 
 
-Value: TypeAlias = "str | int | ErrorReply | list[Value] | None"
+type Value = str | int | ErrorReply | list[Value] | None
 
 
 class Connection(Protocol):

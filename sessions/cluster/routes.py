@@ -124,7 +124,7 @@ class Routes:
         # new primary's slots.
         moved = before.primary >= 0 and self.view.primary >= 0 and REPORTED.has_74
         if moved and before.nodes[before.primary].id != self.view.nodes[self.view.primary].id:
-            return bytes(map(max, mask, self.view.mask({self.view.primary: 0}, 1)))
+            return bytes(map(max, mask, self.view.mask({self.view.primary: 0}, 1), strict=False))
         return bytes(mask)
 
     def refusal(

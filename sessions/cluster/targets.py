@@ -22,7 +22,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from protocol.client.redaction import login_error
 from protocol.client.requests import encode
@@ -49,8 +49,6 @@ BROKEN: Final = b"IOERR error or timeout %b to target instance"
 REFUSED: Final = b"ERR Target instance replied with error: "
 TOO_NEW: Final = b"-ERR DUMP payload version or checksum are wrong"
 """The error from a target that is too old for the payload's RDB version."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +215,7 @@ class BlockingWaits:
         return target.recv(PIECE_BYTES)
 
 
-def finish_now(command: Coroutine[Any, Any, T]) -> T:
+def finish_now[T](command: Coroutine[Any, Any, T]) -> T:
     """Run the coroutine `command` to completion without an event loop, and return its result.
 
     It must never suspend, so its I/O must use `BlockingWaits`.
@@ -351,7 +349,7 @@ class Targets:
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except ConnectionError:  # redis-server detects this only when it writes
             raise CommandError(BROKEN % b"writing") from None
-        except (OSError, UnicodeError, OverflowError, ValueError):
+        except OSError, UnicodeError, OverflowError, ValueError:
             raise CommandError(UNREACHABLE) from None
         return Target((migration.host, migration.port), opened, self.waits, tls)
 

@@ -104,7 +104,7 @@ class Barriers:
         assert self.control is not None
         try:
             answer = await self.control.request({"op": "admin", "caller": caller, "args": args})
-        except (ControlClosed, ControlFailure):
+        except ControlClosed, ControlFailure:
             return b"-" + INTERNAL_ERROR + b"\r\n"
         reply: bytes = answer["reply"]
         return reply

@@ -195,7 +195,7 @@ def _set_ciphers(context: ssl.SSLContext, settings: Settings) -> None:
     try:
         # Use OpenSSL's default list, as redis-server does. Python's is more restrictive.
         context.set_ciphers(settings["tls-ciphers"] or "DEFAULT")
-    except (ssl.SSLError, UnicodeError):
+    except ssl.SSLError, UnicodeError:
         raise _refused(f"Failed to configure ciphers: {settings['tls-ciphers']}") from None
     suites = settings["tls-ciphersuites"]
     if suites:
@@ -204,7 +204,7 @@ def _set_ciphers(context: ssl.SSLContext, settings: Settings) -> None:
             raise _refused("tls-ciphersuites needs Python 3.15 or newer")
         try:
             set_suites(suites)
-        except (ssl.SSLError, UnicodeError):
+        except ssl.SSLError, UnicodeError:
             raise _refused(f"Failed to configure ciphersuites: {suites}") from None
     if not settings["tls-prefer-server-ciphers"]:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE  # Python sets it by default

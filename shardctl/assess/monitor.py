@@ -16,7 +16,6 @@ TEXT: Final = r'(?:[^"\\]++|\\x[0-9a-fA-F]{2}|\\[\\"nrtab])*+'
 ARGUMENT: Final = re.compile(f'"({TEXT})"')
 LINE: Final = re.compile(
     r'[\s+\ufeff]*+(?P<time>\d{1,12}\.\d{1,9})\s++\[\S++\s++(?P<client>[^"]{1,300}?)\]\s++'
-    # Before Python 3.11.5, a possessive repeat would keep part of an incomplete argument.
     rf'(?P<arguments>"(?P<name>[!#-\[\]-~]{{1,128}})"(?>(?:\s++"{TEXT}")*))\s*+',
     re.ASCII,
 )
@@ -61,7 +60,7 @@ class Capture:
                 time, client, escaped, name = found.groups()
                 size = len(start) + (rest or 0) - 3 * escaped.count("\\x") - found.start(3)
                 yield Line(float(time), client, name.upper(), escaped, size)
-        except (EOFError, zlib.error, gzip.BadGzipFile):
+        except EOFError, zlib.error, gzip.BadGzipFile:
             self.malformed += 1  # the compressed file is truncated or damaged
 
 

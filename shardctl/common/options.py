@@ -134,7 +134,7 @@ CONNECTION: Final = (
 )
 
 
-def server_command(function: Command) -> Command:
+def server_command[Command: Callable[..., Any]](function: Command) -> Command:
     """Decorate a subcommand to add the connection options, and to exit on connection errors.
 
     The function receives these options as the arguments `target` (a `Target`) and `as_json`.
@@ -174,7 +174,7 @@ def exiting_on_errors(target: Target, as_json: bool) -> Iterator[None]:
         _fail(target, as_json, error, EXIT_REFUSED)
 
 
-def with_connection(function: Command) -> Command:
+def with_connection[Command: Callable[..., Any]](function: Command) -> Command:
     """Add the connection options to a click group, whose subcommands then inherit them."""
 
     @functools.wraps(function)

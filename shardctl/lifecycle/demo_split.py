@@ -36,7 +36,7 @@ class Visitor(threading.Thread):
                 while True:
                     self._write(client)
                     time.sleep(PAUSE_SECONDS)
-        except (OSError, ProtocolError):
+        except OSError, ProtocolError:
             self.errors += 1
 
     def _write(self, client: Client) -> None:

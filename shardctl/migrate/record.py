@@ -38,7 +38,7 @@ class Record:
     def load(cls, target: Server) -> Record | None:
         try:
             return cls(**json.loads(role.stored_record(target) or ""))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return None
 
     def claim(self, target: Server) -> None:

@@ -102,7 +102,7 @@ def definitions(source: Client) -> Iterator[tuple[str, list[str] | None]]:
     for name in sorted(source.optional("FT._LIST") or ()):
         try:
             yield name, create_command(source.optional("FT.INFO", name) or [])
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             yield name, None
 
 

@@ -65,7 +65,7 @@ def read_elements(server: Server, key: str, names: Sequence[str]) -> dict[str, E
     replies = server.pipeline(
         [one for name in names for one in (("VEMB", key, name, "RAW"), ("VGETATTR", key, name))]
     )
-    return dict(zip(names, map(_element, replies[::2], replies[1::2]), strict=True))
+    return dict(zip(names, map(_element, replies[::2], replies[1::2], strict=False), strict=True))
 
 
 def _element(vector: Any, attribute: Any) -> Element | None:

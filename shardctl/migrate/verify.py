@@ -233,7 +233,9 @@ class Verifier:
         server.select(database)
         ttls = each("PTTL")
         expiries = each("PEXPIRETIME") if self._exact_expiry else [ttl >= 0 or -2 for ttl in ttls]
-        values = dict(zip(keys, map(Value, each("TYPE"), ttls, expiries), strict=True))
+        values = dict(
+            zip(keys, map(Value, each("TYPE"), ttls, expiries, strict=False), strict=True)
+        )
         present = {key: value for key, value in values.items() if value.type in READS}
         lengths = server.pipeline([(READS[one.type][0], key) for key, one in present.items()])
         reads = {}

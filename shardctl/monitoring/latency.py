@@ -65,7 +65,7 @@ def latency(target: Target, as_json: bool, count: int, pings: int) -> None:
                 {"event": name, "time": when, "latest_ms": latest, "worst_ms": worst}
                 for name, when, latest, worst in client.call("LATENCY", "LATEST")
             ]
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ProtocolError("unexpected reply to LATENCY LATEST") from None
     if as_json:
         print_json({"round_trip_ms": trips, "commands": found, "events": events})

@@ -39,7 +39,7 @@ def parse_entries(reply: Any) -> list[Entry]:
             Entry(int(when), int(us), [str(word) for word in words], str(address), str(name))
             for _, when, us, words, address, name in reply
         ]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ProtocolError("unexpected reply to SLOWLOG GET") from None
 
 

@@ -24,7 +24,7 @@ Look = tuple[Status | None, list[dict[str, Any]], str]
 """One sample: a status and its busiest commands, or None and an error message."""
 
 
-def looks(target: Target, interval_seconds: float) -> Generator[Look, None, None]:
+def looks(target: Target, interval_seconds: float) -> Generator[Look]:
     """Yield (status, busiest commands, error message) at each interval.
 
     If the connection is lost, yield None as the status, and reconnect for the next sample. A

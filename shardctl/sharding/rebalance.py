@@ -70,7 +70,7 @@ def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
             if int(shard) < 0 or not math.isfinite(float(weight)):
                 raise ValueError(text)
             weights[int(shard)] = max(float(weight), 0.0)
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             raise click.BadParameter(
                 f"{text!r} is not SHARD=WEIGHT with a shard from 0 to {shards - 1}"
             ) from None

@@ -90,10 +90,7 @@ def local_backup(source: Path | str) -> Iterator[Path]:
 
 
 def _extract(tar: tarfile.TarFile, directory: Path) -> None:
-    """Extract a tar's regular files, refusing paths outside `directory`.
-
-    tarfile's own extraction filters are not used, because they need Python 3.11.4 or later.
-    """
+    """Extract a tar's regular files, refusing paths outside `directory`."""
     for member in tar:
         path = (directory / member.name).resolve()
         if not path.is_relative_to(directory):

@@ -290,7 +290,7 @@ def _restore(
             operation.run(client, result, defined)
             if is_whole:
                 operation.inherit_receipts(client, lost_receipts)
-    except (OSError, ServerError, KeyboardInterrupt):
+    except OSError, ServerError, KeyboardInterrupt:
         click.echo("The undo was interrupted. Repeat it to finish it.", err=True)
         if not result.receipt:
             click.echo(NO_RECEIPT, err=True)

@@ -83,7 +83,7 @@ class Receipt:
                     transfer.renumber(Renumbering(transfer.values, counter, int(second)))
                 else:
                     self._replay_keys(transfer, first, bytes.fromhex(second), exceptions)
-        except (IndexError, ValueError, struct.error, zlib.error):
+        except IndexError, ValueError, struct.error, zlib.error:
             raise UndoError(f"the key {KEY} is damaged. Delete it, or pass --again") from None
 
     def _replay_keys(

@@ -115,7 +115,7 @@ class Writer:
                 self.await_replicas(client)
             except ServerError as error:
                 reply = error
-            except (ConnectionError, ssl.SSLEOFError):
+            except ConnectionError, ssl.SSLEOFError:
                 reply = ServerError(
                     "the server closed the connection. "
                     "Check proto-max-bulk-len and client-query-buffer-limit."

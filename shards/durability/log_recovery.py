@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures.thread import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actors.ipc.aof_board import CHECKSUM_MASK, AofBoard
 from actors.ipc.messages import Recovering, RecoveryResult
@@ -32,7 +32,6 @@ from persistence.rdb.loading import LoadError
 SYNC_THREADS_MAX: Final = 16
 
 logger = logging.getLogger("shardis")
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -136,7 +135,7 @@ def _sync(logs: Iterable[ScannedLog]) -> None:
         list(pool.map(sync_file, paths))
 
 
-async def _in_thread(job: Callable[..., T], *args: Any) -> T:
+async def _in_thread[T](job: Callable[..., T], *args: Any) -> T:
     """Run a job in a thread, so that the shard keeps answering the router. Raises LoadError."""
     try:
         with ThreadPoolExecutor(1) as pool:

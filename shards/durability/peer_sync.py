@@ -87,7 +87,7 @@ class PeerSync:
             parts = manifests.read(directory, self._name).increments
             paths = (directory / part.name for part in reversed(parts))
             descriptor = os.open(next(path for path in paths if path.stat().st_size), os.O_RDONLY)
-        except (OSError, manifests.ManifestError, StopIteration):
+        except OSError, manifests.ManifestError, StopIteration:
             on_done()
         else:
             self._disk.close_file(descriptor, synced)  # fsyncs first

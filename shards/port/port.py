@@ -152,7 +152,7 @@ class ShardPort(Barriers):
         self.dispatcher.set_slots(slots)
         owned, self.owned = self.owned, slots_mask(self.cluster.owned(self.index))
         if owned != self.owned:
-            self.hearing.subscriptions.leave_slots(bytes(map(gt, owned, self.owned)))
+            self.hearing.subscriptions.leave_slots(bytes(map(gt, owned, self.owned, strict=False)))
             self.schedule_flush()
         self.refresh()
 

@@ -1,10 +1,6 @@
 from collections.abc import Callable
-from typing import TypeVar, TypeVarTuple
 
-_T = TypeVar("_T")
-_Args = TypeVarTuple("_Args")
-
-def without_links(encode: Callable[[*_Args], _T], *args: *_Args) -> _T:
+def without_links[*Args, T](encode: Callable[[*Args], T], *args: *Args) -> T:
     """Return `encode(*args)`, with references to other keys left out of serialized values.
 
     DUMP uses this to omit the compaction rules of a time series.

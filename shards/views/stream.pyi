@@ -1,12 +1,12 @@
 """The stream API for Python handlers."""
 
-from typing import TypeAlias, final
+from typing import final
 
 from protocol.reply import Reply
 from shards.lane.context import Context
 from shards.views.view import View
 
-StreamId: TypeAlias = tuple[int, int]  # two 64-bit integers
+type StreamId = tuple[int, int]  # two 64-bit integers
 
 LOWEST: StreamId
 HIGHEST: StreamId

@@ -281,7 +281,7 @@ class Interleaver:
         """Return whether our server is unresponsive, or still counts blocked clients that left."""
         try:
             side = Side(self.ours, 2, 1.0)
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return True
         with side.control:
             return any(value != "0" for value in side.figures().values())
@@ -361,7 +361,7 @@ class Interleaver:
                 self.ours = renew()
             try:
                 difference = self.run(trial)
-            except (AssertionError, OSError):
+            except AssertionError, OSError:
                 return False
             return difference is not None and difference.what.rstrip("0123456789") == kind
 

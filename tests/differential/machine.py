@@ -655,7 +655,7 @@ def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[
     def fails(trial: Sequence[Step]) -> bool:
         try:
             difference = machine.run(trial)
-        except (OSError, OracleEndedError):
+        except OSError, OracleEndedError:
             return False  # a server that can't be reached is another failure
         # Require the same command and the same type of reply from Redis, or shrinking could drift
         # to a Redis bug. For example, without the HSCAN before it, SORT can fail on a stale errno.

@@ -76,7 +76,7 @@ def equal(exchange: Exchange, *, oracle_is_72: bool) -> bool:
             continue
         try:
             result = one.apply(Exchange(exchange.args, ours, oracle, exchange.lag_ms))
-        except (MalformedReplyError, ValueError, IndexError):
+        except MalformedReplyError, ValueError, IndexError:
             continue  # the reply does not have the shape that this normalizer expects
         if result is not None:
             ours, oracle = result

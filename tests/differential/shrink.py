@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
-def shrink(
+def shrink[Item](
     items: Sequence[Item], fails: Callable[[list[Item]], bool], *, seconds: float = 30.0
 ) -> list[Item]:
     """Remove as many of `items` as possible while `fails` stays true for the rest.

@@ -71,7 +71,7 @@ class Histories(contextlib.ExitStack):
         start = time.monotonic()
         try:
             result = call()
-        except (redis.ConnectionError, redis.TimeoutError):
+        except redis.ConnectionError, redis.TimeoutError:
             self.errors["no reply"] += 1
             return Operation(start, math.inf, *arguments)
         except redis.ResponseError as error:

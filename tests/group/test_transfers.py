@@ -34,7 +34,7 @@ def test_the_total_survives_every_kill(tmp_path):
 
     def await_transfers():
         wanted = [count + 20 for count in done]
-        poll(lambda: all(map(int.__ge__, done, wanted)))
+        poll(lambda: all(map(int.__ge__, done, wanted, strict=False)))
 
     with Group() as group:
         group.start(tmp_path, 512, ["shards 2", "auto-unite no"])

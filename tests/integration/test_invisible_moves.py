@@ -58,7 +58,9 @@ def elements(count: int) -> list[str]:
 
 def assert_served_in_order(clients: Sequence[RespClient]) -> None:
     replies = [client.read_reply() for client in clients]
-    assert all(map(bytes.__contains__, replies, map(str.encode, elements(len(replies))))), replies
+    assert all(
+        map(bytes.__contains__, replies, map(str.encode, elements(len(replies))), strict=False)
+    ), replies
 
 
 FILL = {

@@ -56,7 +56,7 @@ def pings(server: Shardis, context: ssl.SSLContext | None = None) -> bool:
     try:
         with RespClient(server.tls_port, tls=context or client_context(), timeout=5.0) as client:
             return client.call("PING") == PONG
-    except (OSError, ConnectionError):
+    except OSError, ConnectionError:
         return False
 
 

@@ -240,7 +240,7 @@ def test_wheels_are_built_for_every_python_that_is_named() -> None:
     wanted = {
         line.rpartition("3.")[2] for line in PROJECT["project"]["classifiers"] if "3." in line
     }
-    built = re.findall(r"\d+", PROJECT["tool"]["cibuildwheel"]["build"].partition("{")[2])
+    built = re.findall(r"cp3(\d+)", PROJECT["tool"]["cibuildwheel"]["build"])
     assert wanted == set(built)
 
 
@@ -278,8 +278,7 @@ def test_a_missing_compiler_is_said_first(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_what_is_published_builds_and_serves_without_this_tree(sdist: Path, tmp_path: Path) -> None:
-    python = oracles.find("python314") or Path(sys.executable)
-    fresh = Environment(tmp_path / "environment", bare=python)
+    fresh = Environment(tmp_path / "environment", bare=Path(sys.executable))
     run(
         *(fresh.python, "-m", "pip", "wheel", "-q", "--no-deps", "-w", tmp_path, sdist),
         cwd=tmp_path,

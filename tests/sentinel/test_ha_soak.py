@@ -115,7 +115,7 @@ class Writers(contextlib.ExitStack):
 
         def has_progressed():
             assert not [writer.result() for writer in self._running if writer.done()]
-            return all(map(operator.ge, self._counts, wanted))
+            return all(map(operator.ge, self._counts, wanted, strict=False))
 
         until("every client writes", has_progressed)
 

@@ -44,7 +44,7 @@ class Wait:
     seconds: float
 
 
-Client = Generator[Sequence[Call] | Wait, list[bytes], None]
+Client = Generator[Sequence[Call] | Wait, list[bytes]]
 
 
 @dataclass(slots=True, eq=False)

@@ -223,7 +223,9 @@ class Appends(Workload):
             transaction.outcome = Outcome.ABORTED
             return
         self.done += 1
-        transaction.operations = tuple(map(self.answered, transaction.operations, nodes))
+        transaction.operations = tuple(
+            map(self.answered, transaction.operations, nodes, strict=False)
+        )
 
     def ending(self) -> Client:
         for name in self.names:

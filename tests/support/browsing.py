@@ -91,7 +91,7 @@ class Browser:
             try:
                 if self.request("/healthz").status == 200:
                     return self
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 pass
 
     def frame(self, *, after: int = 1) -> Any:

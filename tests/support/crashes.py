@@ -80,7 +80,7 @@ class Writer(threading.Thread):
             with self.server.client(timeout=30.0) as client:
                 while not self.stopping:
                     self.source.choice(steps)(client)
-        except (OSError, MalformedReplyError):
+        except OSError, MalformedReplyError:
             pass  # the last command is in doubt
         except AssertionError as error:
             self.problem = f"{self.label}: {error}"

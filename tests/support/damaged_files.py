@@ -320,7 +320,7 @@ class Tester:
             slot_files.trim_history(self.directory, 1_700_000_000)
             if chance.random() < 0.01:  # slow, since it visits every slot
                 slot_files.roll_back_map(self.directory, 1_700_000_000)
-        except (ManifestError, LayoutError):
+        except ManifestError, LayoutError:
             assert member, "a whole manifest is refused"
             return False
         return True

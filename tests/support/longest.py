@@ -37,7 +37,7 @@ REPLY_AT = REPLY_HEADER.size + PART.size
 
 Template = tuple[bytes, ...]
 Step = tuple[bytes, bool]  # a message, and whether its time counts
-Life = Generator[Step, bytes, None]
+Life = Generator[Step, bytes]
 
 
 def message(*words: Word) -> bytes:

@@ -41,7 +41,7 @@ def process(pid: int) -> Process | None:
     try:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
             text = file.read(STAT_BYTES_MAX).decode(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     # The name may hold spaces and brackets; the fields begin after its last bracket.
     name = text[text.index("(") + 1 : text.rindex(")")]

@@ -348,7 +348,7 @@ class RespClient:
         self.socket.settimeout(left)
         try:
             data: bytes = self.socket.recv(1 << 18)
-        except (ConnectionResetError, ssl.SSLEOFError):
+        except ConnectionResetError, ssl.SSLEOFError:
             data = b""
         except TimeoutError as error:
             raise TimeoutError(

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import os
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def scaled(quick: T, full: T) -> T:
+def scaled[T](quick: T, full: T) -> T:
     """Return `full` under `make soak`, else `quick`."""
     return full if os.environ.get("SHARDIS_EXAMPLES") == "soak" else quick

@@ -100,7 +100,7 @@ def writers(server, tokens, count, on_acknowledged=int):
                 try:
                     tokens.chance.choice([_send_default_pipeline, _send_many])(client, tokens)
                     on_acknowledged()
-                except (redis.ConnectionError, redis.exceptions.ExecAbortError):  # also LOADING
+                except redis.ConnectionError, redis.exceptions.ExecAbortError:  # also LOADING
                     is_over.wait(0.02)
                 except Exception as error:
                     failures.append(error)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from cluster.bus.commands.call import Call, Handlers, node_of
 from cluster.bus.core import bitmap, health
@@ -14,7 +14,7 @@ from cluster.bus.core.state import State
 from protocol.errors import CommandError
 from protocol.reply import Reply
 
-Value: TypeAlias = "str | int | Sequence[Value] | Mapping[str, Value] | None"
+type Value = str | int | Sequence[Value] | Mapping[str, Value] | None
 
 
 def myid(state: State, call: Call, reply: Reply) -> None:

@@ -82,7 +82,7 @@ class Assigner:
             try:
                 if wanted != applied:
                     await self._apply(wanted)
-            except (ControlClosed, ControlFailure):
+            except ControlClosed, ControlFailure:
                 assignment.give_back(state, wanted)
                 await asyncio.sleep(RETRY_SECONDS)
                 continue

@@ -90,7 +90,7 @@ class Bus:
         try:
             self._tls = TlsContexts.load(values)
             self._listeners = open_group("tcp", addresses, self._port, values)
-        except (ListenError, TlsError):
+        except ListenError, TlsError:
             raise StartError(f"the cluster bus cannot listen on port {self._port}") from None
 
     async def loaded(self) -> None:
@@ -212,7 +212,7 @@ class Bus:
             return await self._request(
                 {"op": "execute", "call": list(call), "wait_seconds": wait, "status": status}
             )
-        except (ControlClosed, TimeoutError):
+        except ControlClosed, TimeoutError:
             raise CommandError(UNAVAILABLE) from None
 
     def _server_status(self) -> ServerStatus:

@@ -82,7 +82,7 @@ class NodeData:
         for counts in await self._supervisor.ask(shards, request):
             if counts is None:
                 raise CommandError(LOADING)
-            totals = list(map(add, totals, array("I", counts)))
+            totals = list(map(add, totals, array("I", counts), strict=False))
         return totals
 
     async def delete_slots(self, slots: Iterable[int]) -> None:

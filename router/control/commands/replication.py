@@ -169,7 +169,7 @@ async def sync(call: Call, replication: Replication, failover: Failover) -> None
     await replication.replicator.start()
     try:
         path = await replication.replicator.locate(sync_path)
-    except (ControlClosed, ControlFailure):
+    except ControlClosed, ControlFailure:
         raise CommandError(b"NOMASTERLINK Can't SYNC while the replicator is restarting") from None
     if replication.damaged:
         raise CommandError(DAMAGED)

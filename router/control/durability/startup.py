@@ -82,6 +82,6 @@ def saved_position(directory: Path, name: str) -> Position | None:
     try:
         with snapshot_set.open_snapshot(directory, name) as files:
             positions = {read_position(file.read(HEAD_BYTES)) for file in files}
-    except (LayoutError, OSError):
+    except LayoutError, OSError:
         return None  # the shards report it when they load
     return positions.pop() if len(positions) == 1 else None

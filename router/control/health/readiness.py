@@ -118,7 +118,7 @@ async def _ask(queries: Queries, sentinel: Address, voters: int) -> str | Outloo
         if str(error).startswith("ERR No such master"):
             return "does not monitor this group"
         return SILENT
-    except (AttributeError, IndexError, KeyError, TypeError, ValueError):
+    except AttributeError, IndexError, KeyError, TypeError, ValueError:
         return "sends unexpected replies"
 
 

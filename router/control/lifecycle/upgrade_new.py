@@ -144,7 +144,7 @@ class Predecessor:
             _, (descriptor,), _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
             with open(descriptor, "rb") as file:
                 return file.read(STATE_BYTES_MAX)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise UpgradeError("the running server did not send its runtime settings") from None
 
     def refuse(self, reason: str) -> None:

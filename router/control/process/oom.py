@@ -44,7 +44,7 @@ class OomScore:
         for pid in pids:
             try:
                 Path(f"/proc/{pid}/oom_score_adj").write_text(f"{adjustment}\n")
-            except (ProcessLookupError, FileNotFoundError):
+            except ProcessLookupError, FileNotFoundError:
                 continue  # the process died; its replacement inherits the router's value
             except OSError as error:
                 logger.warning("Unable to write oom_score_adj: %s", error.strerror)

@@ -96,7 +96,9 @@ class SyncSource:
                 )
                 for shard in self._supervisor.shards
             ]
-            return await asyncio.gather(*map(barrier.ask, self._supervisor.shards, exports))
+            return await asyncio.gather(
+                *map(barrier.ask, self._supervisor.shards, exports, strict=False)
+            )
         except BaseException:
             barrier.release(abandon=True)
             raise

@@ -68,7 +68,7 @@ class Following:
         except QueryError as error:
             if str(error).startswith(("ERR Unrecognized", "NOPERM")):
                 self._refused_on = connection
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             self._refused_on = connection
         return None
 

@@ -179,7 +179,7 @@ class InDoubtResolver:
             is_in_doubt = await link.request({"op": "end-commits"}, COMMITS_SECONDS_MAX)
         except ControlClosed:
             return
-        except (ControlFailure, TimeoutError):
+        except ControlFailure, TimeoutError:
             logger.warning(
                 "Killing %s: it failed to resolve in-flight commits after a shard crash",
                 worker.name,

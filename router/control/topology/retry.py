@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import ToChild
@@ -14,7 +14,6 @@ from router.control.supervisor.child import Child
 ATTEMPTS_MAX: Final = 20
 RETRY_SECONDS: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
-T = TypeVar("T")
 
 
 class MoveError(Exception):
@@ -72,7 +71,7 @@ def delays(attempts: int, seconds: float = RETRY_SECONDS) -> Iterator[float]:
         seconds = min(seconds * 1.5, RETRY_SECONDS_MAX)
 
 
-async def insist(attempt: Callable[[], Awaitable[T]]) -> T:
+async def insist[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Call `attempt`, and retry it with backoff while it raises Again or Lost.
 
     Raises MoveError after ATTEMPTS_MAX attempts.

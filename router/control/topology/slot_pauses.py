@@ -97,7 +97,7 @@ class SlotPauses:
         self.limit_pause(budget.seconds)
         try:
             yield
-        except (Again, Lost):
+        except Again, Lost:
             budget.missed()
             raise
         else:
@@ -203,7 +203,7 @@ class SlotPauses:
             async with in_time(HELD_SECONDS_MAX):
                 await ask(shard, {"op": "hand-back"})
             await self.settle({"op": "leave-shard", "shard": shard.index})
-        except (Again, Lost):
+        except Again, Lost:
             await self.release()  # let commands run until the next attempt
             raise
 

@@ -6,17 +6,15 @@ A wrong hint only costs time.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Final, TypeVar
+from typing import Final
 
 REMEMBERED_MAX: Final = 10_000
 BACKOFF_RUNS: Final = 31
 CONTENDED_BATCHES: Final = 64
 CONTENDED_BYTES_MAX: Final = 512  # limit on the contended key names kept for one script
 
-V = TypeVar("V")
 
-
-def remember(notes: OrderedDict[int, V], name: bytes, value: V) -> None:
+def remember[V](notes: OrderedDict[int, V], name: bytes, value: V) -> None:
     """Store `value` under the hash of `name`, evicting the oldest entry beyond REMEMBERED_MAX."""
     notes[hash(name)] = value
     notes.move_to_end(hash(name))

@@ -162,6 +162,6 @@ class Handover:
         try:
             with AsyncTransaction(self._context, {shard: {} for shard, _ in steps}) as transaction:
                 await transaction.look(steps)
-        except (CommandError, ShardLost):
+        except CommandError, ShardLost:
             return False
         return True

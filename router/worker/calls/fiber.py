@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from greenlet import getcurrent, greenlet
 
@@ -16,8 +16,6 @@ DIRECT_RESUMES_MAX: Final = 64
 """Consecutive round trips after which a fiber yields to the event loop."""
 WAIT_NS_MAX: Final = 5_000_000
 """A longer wait is put down to other clients, so only this much of it counts in `active_ns`."""
-
-T = TypeVar("T")
 
 
 class Fiber(greenlet):  # type: ignore[misc]
@@ -47,12 +45,12 @@ def active_ns() -> int:
     return running_ns() + fiber.waited_ns
 
 
-def wait(awaitable: Awaitable[T]) -> T:
+def wait[T](awaitable: Awaitable[T]) -> T:
     """Suspend the calling fiber (greenlet) until `awaitable` is done, and return its result."""
     return cast("T", getcurrent().parent.switch(awaitable))
 
 
-async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
+async def run_in_fiber[T](host: Barriers, function: Callable[..., T], *args: object) -> T:
     """Run the synchronous `function` in a greenlet, and return its result.
 
     The function can call `wait(awaitable)` to wait without blocking the event loop. `host` provides

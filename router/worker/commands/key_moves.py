@@ -133,7 +133,7 @@ async def answer(context: TransactionContext, message: MoveKeys | GatherSlot) ->
     if message["op"] == "gather-slot":
         try:
             await gather_slot(context, message["slot"], source, target, message["most"])
-        except (CommandError, ShardLost):
+        except CommandError, ShardLost:
             return False
         return True
     shards = context.shard_client

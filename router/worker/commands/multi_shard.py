@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from actors.ipc.pressure import PRESSURE
 from protocol.commands import Command, F, Place
@@ -30,8 +30,6 @@ TAKE_OWN_LOCKS: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]
     "DEBUG": debug,
     "MIGRATE": migrate_keys,
 }
-
-T = TypeVar("T")
 
 
 async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -> bytes:
@@ -142,7 +140,7 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     return merge() if rounds is None else await run_merge(shards, merge, sum(map(len, replies)))
 
 
-async def run_merge(shards: Shards, merge: Callable[[], T], size: int) -> T:
+async def run_merge[T](shards: Shards, merge: Callable[[], T], size: int) -> T:
     """Call `merge` and return its result. `size` is the total bytes of the replies to merge.
 
     A large merge runs in time slices. It finishes even if the client disconnects, because a script

@@ -245,7 +245,7 @@ class Polls:
             polls, topic.waiting = topic.waiting, []
             try:
                 make_reply = await self._refresh(topic.view, polls)
-            except (OSError, ControlFailure):
+            except OSError, ControlFailure:
                 for poll in polls:
                     self._delegate(poll.session, poll.command, poll.args)
                 continue

@@ -136,7 +136,7 @@ class ScriptHost:
             if followers:
                 try:
                     replies = await self._run(shards, command, [args, *followers], name, profile)
-                except (Ungroup, CommandError):
+                except Ungroup, CommandError:
                     profile.backoff = GROUP_BACKOFF_RUNS
                 else:
                     skip_followers(shards.session, size)
@@ -216,7 +216,7 @@ class ScriptHost:
                 shards.host, self._evaluate, shards, log, command, group, source, profile
             )
             await shards.transaction.commit()
-            load = max(map(truediv, log.cost, GROUP_COST)) / len(group)
+            load = max(map(truediv, log.cost, GROUP_COST, strict=False)) / len(group)
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
             profile.needs_server = log.needs_server
             profile.round_trips = shards.transaction.round_trips

@@ -52,7 +52,7 @@ class LongMerges:
             return result
 
 
-def _in_slices(merge: Callable[[], T], client: Session | None) -> T:
+def _in_slices[T](merge: Callable[[], T], client: Session | None) -> T:
     pause_at = thread_time() + SLICE_SECONDS
 
     def pause_if_due() -> None:

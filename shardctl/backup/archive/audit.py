@@ -33,7 +33,7 @@ class AuditedStore:
     def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]:
         return self._store.stamps(prefix)
 
-    def read(self, name: str) -> Generator[bytes, None, None]:
+    def read(self, name: str) -> Generator[bytes]:
         return self._store.read(name)
 
     def put(self, name: str, file: Path) -> str:

@@ -107,7 +107,7 @@ class Compactor:
                 if part.end > offset:
                     chunks.append(data[offset - segment.start :])
                     offset = part.end
-        except (MissingError, CorruptError):  # missing: another backup process merged it first
+        except MissingError, CorruptError:  # missing: another backup process merged it first
             return None
         time_ms = max(part.time_ms for _, part in group.parts)
         stem, head = pack_head(group.parts[0][1].replid, group.start, offset, time_ms, marks)

@@ -250,7 +250,7 @@ class Destination:
     def _put(self, path: Path) -> None:
         try:
             self.store.put(path.name, path)
-        except (OSError, StoreError):
+        except OSError, StoreError:
             self._failing.add(path)
             raise
         if path in self._failing:

@@ -79,5 +79,5 @@ def _read(store: Store) -> list[bytes]:
     """Return the contents of every index object, or [] if any is corrupt or has just vanished."""
     try:
         return [b"".join(unpack(store, name)) for name in list(store.names(INDEX))]
-    except (MissingError, CorruptError):
+    except MissingError, CorruptError:
         return []

@@ -291,7 +291,7 @@ class Archive:
             data = read_segment(self.store, segment)[1]
             if len(data) != segment.end - segment.start:
                 raise CorruptError(f"{self.store}/{segment.name} is corrupt: wrong length")
-        except (MissingError, CorruptError):
+        except MissingError, CorruptError:
             self._unreadable.add(segment.name)
             raise
         return data[start - segment.start : end - segment.start]

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from protocol.client.redaction import REDACTED, without_user_info
 
@@ -23,9 +23,6 @@ RETRY_PAUSES_SECONDS: Final = (0.0, 0.25, 1.0, 2.0, 4.0)
 ALTERED: Final = "the store returned other bytes than were uploaded"
 QUOTE: Final = '"'
 REQUESTS_MAX: Final = 8
-
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
 class ArchiveError(Exception):
@@ -53,7 +50,7 @@ class Store(Protocol):
 
     def names(self, prefix: str = "") -> Iterator[str]: ...
     def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]: ...  # (name, stamp); see `put`
-    def read(self, name: str) -> Generator[bytes, None, None]: ...
+    def read(self, name: str) -> Generator[bytes]: ...
     def put(self, name: str, file: Path) -> str:
         """Store `file` as the object `name`, atomically and durably, and read it back to verify it.
 
@@ -63,7 +60,9 @@ class Store(Protocol):
     def delete(self, name: str) -> None: ...
 
 
-def in_parallel(request: Callable[[_Item], _Result], items: Sequence[_Item]) -> Iterator[_Result]:
+def in_parallel[Item, Result](
+    request: Callable[[Item], Result], items: Sequence[Item]
+) -> Iterator[Result]:
     """Call `request` on the items in threads, REQUESTS_MAX at a time. Yield results in order."""
     with ThreadPoolExecutor(REQUESTS_MAX) as pool:
         for at in range(0, len(items), REQUESTS_MAX):
@@ -96,7 +95,7 @@ def _without_credentials(error: Exception) -> str:
     return text
 
 
-def _resuming(read_from: Callable[[int], Iterator[bytes]]) -> Generator[bytes, None, None]:
+def _resuming(read_from: Callable[[int], Iterator[bytes]]) -> Generator[bytes]:
     """Yield the chunks of a download, calling `read_from(offset)` again after a StoreError.
 
     Retries are limited, but any progress resets their count.
@@ -170,7 +169,7 @@ class DirectoryStore:
         status = os.stat(os.path.join(self.path, name))
         return f"{status.st_size} {status.st_mtime_ns}"
 
-    def read(self, name: str) -> Generator[bytes, None, None]:
+    def read(self, name: str) -> Generator[bytes]:
         def read_from(offset: int) -> Iterator[bytes]:
             with _request(self, name), (self.path / name).open("rb") as file:
                 file.seek(offset)
@@ -247,10 +246,10 @@ class S3Store:
                     stamp = f"{entry.get('Size')} {entry.get('ETag', '').strip(QUOTE)}"
                     yield entry["Key"].removeprefix(self._prefix), stamp
 
-    def read(self, name: str) -> Generator[bytes, None, None]:
+    def read(self, name: str) -> Generator[bytes]:
         return self._read(name, {})
 
-    def _read(self, name: str, first_reply: dict[str, Any]) -> Generator[bytes, None, None]:
+    def _read(self, name: str, first_reply: dict[str, Any]) -> Generator[bytes]:
         def read_from(offset: int) -> Iterator[bytes]:
             if offset and offset == first_reply.get("ContentLength"):
                 return

@@ -226,7 +226,7 @@ class Reading:
             else:
                 state = "fail" if self.count("cluster_down") else "ok"
                 self.cluster = parse_cluster(f"cluster_state:{state}", reply)
-        except (KeyError, ProtocolError, ValueError):
+        except KeyError, ProtocolError, ValueError:
             self.unread[source] = "unexpected reply"
 
 

@@ -1,6 +1,6 @@
-from typing import Any, TypeAlias, final
+from typing import Any, final
 
-Address: TypeAlias = tuple[str | int, ...]
+type Address = tuple[str | int, ...]
 
 @final
 class Match:

@@ -54,7 +54,7 @@ def calculate(operation: Operation, left: float, right: float) -> float:
         return result
     try:
         result = operation(float(left), float(right))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         result = math.nan
     if not math.isfinite(result):
         raise CommandError(errors.NOT_FINITE)

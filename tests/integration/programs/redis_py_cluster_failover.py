@@ -19,7 +19,7 @@ for rounds, line in enumerate(sys.stdin, 1):
                 client.sadd(key, line)
                 assert client.scard(key) == rounds
                 break
-            except (RedisError, RedisClusterException):
+            except RedisError, RedisClusterException:
                 assert time.monotonic() < deadline
                 time.sleep(0.2)
     print(line, end="", flush=True)

@@ -93,7 +93,7 @@ class AofAudit:
             }
         except FileNotFoundError:
             return True
-        except (OSError, manifest.ManifestError):
+        except OSError, manifest.ManifestError:
             return False  # the shard stays down until it can read the files
         sequence, size = self._written[shard]
         return (sizes | known_sizes).get(sequence, -1) < size

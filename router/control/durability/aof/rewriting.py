@@ -740,7 +740,7 @@ class Rewriter:
         return True
 
 
-async def _on_disk(job: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
+async def _on_disk[**P](job: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
     """Run a blocking file operation off the event loop. An OSError becomes a SaveError."""
     try:
         await DATA_DISK.run(job, *args, **kwargs)

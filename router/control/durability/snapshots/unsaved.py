@@ -65,4 +65,6 @@ class UnsavedChanges:
         return self._supervisor.plan.page.shard(shard.index, "changes")
 
     def _total(self, counters: Sequence[int]) -> int:
-        return max(self._of_removed + sum(map(self.of, self._supervisor.shards, counters)), 0)
+        return max(
+            self._of_removed + sum(map(self.of, self._supervisor.shards, counters, strict=False)), 0
+        )

@@ -108,7 +108,7 @@ class Queries:
                 return Votes(str(sentinel), problem="is Redis's, Valkey's or an older version")
             if str(error).startswith("NOPERM"):
                 return Votes(str(sentinel), problem="denies SENTINEL LEADER-EPOCH")
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             pass
         return None
 
@@ -200,7 +200,7 @@ class Queries:
             return View.of(str(id), _pairs(group), (host, int(port)), list(map(_pairs, replicas)))
         except QueryError as error:
             self.errors[sentinel] = str(error)
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             self.errors[sentinel] = "unexpected reply"
         return None
 

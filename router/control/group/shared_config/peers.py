@@ -196,7 +196,7 @@ class Peers:
                 return
             peer.claims = {}
             peer.kind, peer.error = Kind.DENYING, "it denies INFO or SHARDIS SHARE to masteruser"
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             peer.error = "unexpected reply"
             return
         peer.answered, peer.is_slow = round, False

@@ -674,7 +674,7 @@ class Sharing:
             claims = parse_claims(request.get("claims", {}))
             edited = list(map(str, request.get("edited", ())))
             reply["entries"] = state.ledger.select(request.get("wants", ()))
-        except (RecursionError, TypeError, ValueError):
+        except RecursionError, TypeError, ValueError:
             raise CommandError(MALFORMED) from None
         for server, number in claims.items():
             self._claims.note(server, number)

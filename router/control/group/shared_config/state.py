@@ -349,7 +349,7 @@ class SharedState:
                     message = acl.set_user(raw, [b"reset", *map(bytes_of, definition)])
                     self._definitions[raw] = acl.users[raw].definition()
                     return message
-            except (RuleError, ValueError):
+            except RuleError, ValueError:
                 logger.warning("Cannot apply the group's rules for ACL user %r", name)
             else:
                 if name != "default" and raw in self._definitions:

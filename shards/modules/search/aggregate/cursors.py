@@ -15,7 +15,7 @@ import time
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shards.modules.search.aggregate.merge import frame
 from shards.modules.search.arrays.columns import size
@@ -30,9 +30,9 @@ AHEAD_BYTES_MAX = 512 << 10
 AHEAD_FACTOR = 4
 """A prefetch reads at most this multiple of the rows returned since the index last changed."""
 
-Mark: TypeAlias = bytes | int
+type Mark = bytes | int
 """A cursor's position: the key to resume after, or an offset into the cursor's stored rows."""
-Stamps: TypeAlias = tuple[Any, ...]
+type Stamps = tuple[Any, ...]
 
 
 class Reader(NamedTuple):

@@ -19,7 +19,7 @@ from array import array
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain, repeat
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from protocol.checkpoints import checkpoint
 from protocol.errors import CommandError
@@ -46,7 +46,7 @@ from shards.modules.search.expressions.values import Value, number
 SAMPLE_MAX = 1000
 SUM_SCALE = 1074  # every finite double is a multiple of 2 ** -1074
 
-State: TypeAlias = Sequence[Any]
+type State = Sequence[Any]
 
 
 class Reducer(NamedTuple):
@@ -243,7 +243,9 @@ def _elements(source: bytes, table: Table, groups: Rows) -> State:
         return groups, column
     lists = [value if isinstance(value, tuple) else (value,) for value in to_list(column)]
     elements = table.budget.collect(chain.from_iterable(lists))
-    return array("I", chain.from_iterable(map(repeat, groups, map(len, lists)))), elements
+    return array(
+        "I", chain.from_iterable(map(repeat, groups, map(len, lists), strict=False))
+    ), elements
 
 
 def _distinct(count: int, groups: Rows, values: Column) -> State:

@@ -14,7 +14,7 @@ import re
 from array import array
 from collections.abc import Generator, Iterable
 from math import isqrt
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from protocol.errors import CommandError
 from protocol.modules import NO_CURSOR
@@ -45,8 +45,7 @@ from shards.modules.search.aggregate.table import (
 from shards.modules.search.arrays.columns import as_numbers, concatenate, row_range, take, to_list
 from shards.modules.search.query import limits
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[tuple[Any, ...], list[Any], T]
+type Steps[T] = Generator[tuple[Any, ...], list[Any], T]
 
 CURSOR_OPERATIONS = ("keep", "take", "advance")
 """The operations that are sent only to the first shard, which holds the cursors."""

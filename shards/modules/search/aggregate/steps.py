@@ -6,7 +6,7 @@ from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice, product
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shards.modules.search.aggregate.reducers import Reducer, State, with_nulls
 from shards.modules.search.aggregate.table import Table, require_rows
@@ -136,7 +136,9 @@ class Group:
             [(value or (None,)) if isinstance(value, tuple) else (value,) for value in to_list(key)]
             for key in keys
         ]
-        combinations = chain.from_iterable(map(product, zip(range(table.length)), *choices))
+        combinations = chain.from_iterable(
+            map(product, zip(range(table.length)), *choices, strict=False)
+        )
         while batch := list(islice(combinations, COMBINATIONS_PER_BATCH)):
             rows, *elements = zip(*batch, strict=True)
             yield self._start(table.take(array("I", rows)), [list(one) for one in elements])
@@ -241,4 +243,4 @@ def _number(keys: list[Column], length: int, budget: Budget) -> tuple[Rows, Rows
     return groups, firsts
 
 
-Step: TypeAlias = Apply | Filter | Arrange | Group
+type Step = Apply | Filter | Arrange | Group

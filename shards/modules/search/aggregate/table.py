@@ -6,7 +6,7 @@ from array import array
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgpack
 
@@ -29,7 +29,7 @@ from shards.modules.search.expressions.nodes import Frame
 from shards.modules.search.index.settings import SEARCH
 from shards.modules.search.query import limits
 
-Name: TypeAlias = bytes | str | tuple[bytes]
+type Name = bytes | str | tuple[bytes]
 """A column's name: a property, or one of the string constants below. The tuple `(property,)` names
 the JSON text that dialect 3 and later return for a property."""
 

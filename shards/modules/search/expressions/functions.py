@@ -123,7 +123,7 @@ def _utc(value: Value) -> time.struct_time | None:
     seconds = number(value)
     try:
         return None if seconds is None else time.gmtime(seconds)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
 
 
@@ -150,7 +150,7 @@ def _timefmt(value: Value, template: Value = ISO_TIME) -> Value:
         return None
     try:
         return time.strftime(spelled, time.gmtime(int(seconds))).encode() or None
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
 
 
@@ -169,7 +169,7 @@ def _parsetime(value: Value, template: Value) -> Value:
     spelled = re.sub("%.", lambda m: TIME_SHORTHANDS.get(m[0], m[0]), _time_text(template))
     try:
         return float(calendar.timegm(_strptime(_time_text(value), spelled)))
-    except (ValueError, OverflowError, OSError, re.error):
+    except ValueError, OverflowError, OSError, re.error:
         return None
 
 

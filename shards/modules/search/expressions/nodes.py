@@ -14,7 +14,7 @@ from array import array
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import repeat
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from protocol.errors import CommandError
 from shards.modules.search.arrays import columns
@@ -42,8 +42,8 @@ class Frame(NamedTuple):
         return Frame(len(rows), lambda name: take(self.read(name), rows), self.budget)
 
 
-Node: TypeAlias = Callable[[Frame], Any]
-Function: TypeAlias = Callable[..., Value]
+type Node = Callable[[Frame], Any]
+type Function = Callable[..., Value]
 
 
 def column_of(node: Node, frame: Frame) -> Column:
@@ -76,7 +76,7 @@ def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) 
         codes, firsts = distinct(varying[0], is_exact=True)
         operands = [take(one, firsts) if one is varying[0] else one for one in operands]
     inputs = [to_list(one) if isinstance(one, COLUMN_TYPES) else repeat(one) for one in operands]
-    results = columns.narrowed(budget.collect(map(function, *inputs)))
+    results = columns.narrowed(budget.collect(map(function, *inputs, strict=False)))
     if codes is None:
         return results
     return Coded(codes, results) if isinstance(results, list) else take(results, codes)

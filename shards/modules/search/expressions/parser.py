@@ -6,7 +6,7 @@ import math
 import operator
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from protocol.errors import CommandError
 from shards.modules.search.arrays.columns import MISSING
@@ -23,7 +23,7 @@ DEPTH_MAX = 64
 DOCUMENT_BYTES_MAX = 256 << 20
 """The size limit for the intermediate values of a single document."""
 
-Operator: TypeAlias = Callable[[Value, Value], float]
+type Operator = Callable[[Value, Value], float]
 
 TOKEN = re.compile(
     rb"""\s*+(

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import Any, TypeAlias
+from typing import Any
 
 from protocol.errors import CommandError
 from shards.modules.search.expressions.literals import shown, to_number
 
-Value: TypeAlias = bytes | float | tuple["Value", ...] | None
+type Value = bytes | float | tuple[Value, ...] | None
 
 NAN_ORDER, NULL_ORDER = (3,), (4,)
 

@@ -752,7 +752,7 @@ class Catalog:
             unready = *self.follower.building(), *self.follower.lagging
             named = {index.definition.name: index for index in unready}
             named |= {alias: named[name] for alias, name in self.aliases.items() if name in named}
-            self._mask = reduce(or_, map(self._build_bits, named, named.values()), 0)
+            self._mask = reduce(or_, map(self._build_bits, named, named.values(), strict=False), 0)
             self._mask_version = version
         return self._mask
 

@@ -230,7 +230,7 @@ class Index:
             for declared, field, _, _ in self._columns:
                 if values := document.get(declared.identifier):
                     field.prepare(values)
-        except (ValueError, CommandError):
+        except ValueError, CommandError:
             return False
         return True
 
@@ -388,7 +388,7 @@ class Index:
         if values and self.definition.score_identifier:
             try:
                 score = float(values[0])
-            except (ValueError, TypeError, OverflowError):
+            except ValueError, TypeError, OverflowError:
                 return
             if abs(score) <= sys.float_info.max:
                 self.scores[doc_id] = score

@@ -29,7 +29,6 @@ QUOTED_TAG = re.compile(rb"(w|\*?)(%b)(\*?)%b" % (QUOTED.pattern, TAG_END), re.D
 PARAMETER_TAG = re.compile(rb"(\*?)\$(%b)(\*?)%b" % (WORD_SOURCE, TAG_END), re.DOTALL)
 PARAMETER = re.compile(rb"\$[A-Za-z_]\w*")
 TAG_WORD = re.compile(rb"(?:[^\s|{}*\\]++|\\.)++", re.DOTALL)
-# Before Python 3.11.5, a possessive repeat would keep the space after the last word.
 PLAIN_TAG = re.compile(rb"(\*?)(%b(?>(?:\s++%b)*))(\*?)" % ((TAG_WORD.pattern,) * 2), re.DOTALL)
 STRAY_ASTERISK = "a '*' must be at one end of a tag, or escaped"
 VECTOR_RANGE = re.compile(rb"VECTOR_RANGE\b", re.IGNORECASE)

@@ -65,7 +65,7 @@ def restore_commands(args: list[bytes]) -> list[list[bytes]]:
         decoder = Decoder(args[3], version, DEFINITION_BYTES_MAX)
         commands = decoder.commands()
         decoder.finish()
-    except (ValueError, LookupError):
+    except ValueError, LookupError:
         raise CommandError(CORRUPT) from None
     return commands
 
@@ -100,7 +100,7 @@ def _snapshot_commands(version: int, payload: bytes) -> Iterator[list[bytes]]:
             name = decoder.next_name()
             commands = decoder.commands()
             yield from [[RESTORE, SKIPPED, name, unknown]] if unknown else commands
-    except (ValueError, LookupError):
+    except ValueError, LookupError:
         others = b", and %d later indexes cannot be read either" % (left - 1) if left > 1 else b""
         yield [RESTORE, SKIPPED, name, (unknown or CORRUPT) + others]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import numkong
 import numpy as np
@@ -12,9 +12,9 @@ from numpy.typing import NDArray
 from shards.modules.search.vectors.kernels import is_finite, to_distances
 from shards.modules.search.vectors.params import VectorParams
 
-Vectors: TypeAlias = NDArray[Any]
-Distances: TypeAlias = NDArray[np.float64]
-Integers: TypeAlias = NDArray[np.int64]
+type Vectors = NDArray[Any]
+type Distances = NDArray[np.float64]
+type Integers = NDArray[np.int64]
 
 # NumPy has no bfloat16, so those elements are stored as their bits.
 STORED_AS = {
