@@ -55,7 +55,8 @@ stream-switch(on) together(step)
 
 def signatures(union):
     for kind in get_args(union):
-        hints = get_type_hints(kind, include_extras=True)
+        # get_type_hints cannot resolve the type parameter of an inherited field, such as Op's.
+        hints = get_type_hints(kind, localns={"T": str}, include_extras=True)
         del hints["op"]
         fields = sorted(
             name + "?" * (get_origin(one) is NotRequired) for name, one in hints.items()

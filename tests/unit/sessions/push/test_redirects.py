@@ -8,7 +8,6 @@ import os
 
 import pytest
 
-from actors.ipc.control import M
 from sessions.push import redirects
 from sessions.push.redirects import BATCH_BYTES_MAX, RedirectLinks, RedirectListener
 
@@ -39,7 +38,7 @@ class Ends:
 def run(tmp_path, monkeypatch):
     opened = []
 
-    class Recorded(redirects.ControlLink[M]):
+    class Recorded[M](redirects.ControlLink[M]):
         def connection_made(self, transport):
             super().connection_made(transport)
             opened.append(self)
