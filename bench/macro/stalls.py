@@ -153,7 +153,9 @@ def bulk_loads(call: Client, pipelines: int) -> Iterator[str]:
 def measure(server: Server, options: Options) -> dict[str, float]:
     """Return the longest wait during each event, in milliseconds."""
     longest = multiprocessing.Value("d", 0.0, lock=False)
-    bystander = multiprocessing.Process(target=probe, args=(server.port, longest))
+    bystander = multiprocessing.get_context("fork").Process(
+        target=probe, args=(server.port, longest)
+    )
     bystander.start()
     waits = {}
     try:

@@ -96,7 +96,9 @@ def read_reply(port: int, query: str, pids: list[int]) -> tuple[int, int]:
 def measure(server: Server, query: str) -> str:
     pids = [pid for root in server.roots for pid in process.tree(root)]
     worst = multiprocessing.Array("d", 2, lock=False)
-    bystander = multiprocessing.Process(target=probe, args=(server.port, pids, worst))
+    bystander = multiprocessing.get_context("fork").Process(
+        target=probe, args=(server.port, pids, worst)
+    )
     bystander.start()
     try:
         time.sleep(0.3)
