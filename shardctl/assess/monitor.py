@@ -49,8 +49,8 @@ class Capture:
         self.malformed = 0
 
     def __iter__(self) -> Iterator[Line]:
-        text = _decoded(self._stream)
         try:
+            text = _decoded(self._stream)
             while start := text.readline(LINE_CHARACTERS_MAX):
                 rest = _skip_rest(text) if _is_cut(start) else None
                 found = LINE.fullmatch(start) if rest is None else LINE.match(start)
@@ -65,9 +65,10 @@ class Capture:
 
 
 def _decoded(stream: BinaryIO) -> io.TextIOWrapper:
-    buffered: io.BufferedReader[Any] = io.BufferedReader(stream)
+    buffered: io.BufferedReader[Any] | gzip.GzipFile = io.BufferedReader(stream)
     if buffered.peek(2).startswith(GZIP):
-        buffered = io.BufferedReader(gzip.GzipFile(fileobj=buffered))
+        # Another buffer on top would lose what it had read of a truncated file.
+        buffered = gzip.GzipFile(fileobj=buffered)
     is_wide = buffered.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return io.TextIOWrapper(buffered, "utf-16" if is_wide else "utf-8", errors="replace")
 

@@ -86,9 +86,9 @@ def test_malformed_lines_are_counted():
     assert found["malformed_lines"] == 1
     found = assess(gzip.compress(capture(CACHE).encode()) + b"junk")
     assert found["malformed_lines"] == 1
-    result = run("junk\n")
-    assert result.exit_code == 1
-    assert "no commands (malformed lines: 1)" in result.stderr
+    for result in run("junk\n"), run(gzip.compress(capture(CACHE).encode())[:12]):
+        assert result.exit_code == 1
+        assert "no commands (malformed lines: 1)" in result.stderr
 
 
 def test_unsupported_commands_are_named_even_inside_scripts():
