@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -286,8 +287,15 @@ def test_addresses_change_while_clients_stay(own_server: Callable[..., Shardis])
 def test_nothing_is_left_open_by_changes(own_server: Callable[..., Shardis]) -> None:
     server = own_server(workers=2)
 
+    def is_held(link: Path) -> bool:
+        """The server reads its memory use from /proc and /sys at any moment."""
+        try:
+            return not os.readlink(link).startswith(("/proc/", "/sys/"))
+        except FileNotFoundError:
+            return False
+
     def descriptors() -> list[int]:
-        return [len(os.listdir(f"/proc/{pid}/fd")) for pid in server.pids()]
+        return [sum(map(is_held, Path(f"/proc/{pid}/fd").iterdir())) for pid in server.pids()]
 
     with server.client() as client:
         client.call("CONFIG", "SET", "bind", "127.0.0.1 127.0.0.2")
