@@ -24,7 +24,7 @@ process.stdin.on("data", (data) => (input += data)).on("end", () => (isProducing
 
 // A confirmation speaks only for the connection that carried the write.
 async function addAndConfirm(jobId, delay) {
-  const client = await queue.client;
+  const client = await queue.getBackend().client;
   const stream = client.stream;
   await queue.add("job", {}, { jobId, delay });
   const replicas = Number(process.env.PROGRAM_REPLICAS); // set if PROGRAM_PORT is a primary-port

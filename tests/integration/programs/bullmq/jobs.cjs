@@ -91,12 +91,12 @@ async function administration() {
   const { queue } = await queueOf('administration');
   await queue.pause();
   await queue.addBulk(numbers(10).map((n) => ({ name: 'never', data: n })));
-  const { paused } = await queue.getJobCounts('paused');
+  const paused = (await queue.isPaused()) && (await queue.getWaitingCount());
   await queue.drain();
   const drained = await queue.count();
   await queue.add('never', 0, { delay: 1e6 });
   await queue.obliterate({ force: true });
-  const left = await (await queue.client).keys('bull:administration:*');
+  const left = await (await queue.getBackend().client).keys('bull:administration:*');
   return { paused, drained, left };
 }
 
