@@ -261,7 +261,7 @@ def test_a_cache_that_shrinks_at_the_end_reports_its_loss(source, monkeypatch, m
     with running(*SMALL, *OVERSIZED, "--save", "", shards=1) as target:
 
         def lower_the_limit(*_):
-            run(target, "CONFIG SET memory-limit 175mb")
+            run(target, "CONFIG SET memory-limit 179mb")
 
         monkeypatch.setattr(migrate_completion, "recreate_indexes", lower_the_limit)
         report = json.loads(migrate(source, target, mode, "--yes", "--json"))
