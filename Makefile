@@ -52,7 +52,7 @@ quick             Run the unit tests and short simulations, without a reference 
 test-safety       Run the tests against data loss: crashes, full disks, backups and failovers
 test-extended     Run the tests of tools, third-party libraries, the browser and operations
 test-distributed  Run the longer replication, Sentinel and cluster tests
-test-wheel        Install and start wheels with the newest Python and the oldest dependencies
+test-wheel        Install and start a wheel built from the sdist, and one with the oldest dependencies
 test-kernel       Run the server under a real kernel and systemd, in an emulated machine
 test-image        Build the Docker images and try them under Docker, in an emulated machine
 test-arm          Cross-compile for AArch64, and try that as a replica of this build, under emulation
