@@ -104,7 +104,9 @@ class Regrouping:
         cancelled. Raises RegroupError, for example if it would alter a rule that the operator set.
         """
         self._require_learned(groups)
-        await asyncio.shield(self.begin(groups))
+        task = self.begin(groups)
+        await asyncio.wait([task])  # asyncio.shield would log a later refusal as a bug
+        task.result()
 
     def _require_learned(self, groups: KeyGroups) -> None:
         if not self.may_learn or groups.with_learned(()) != active_groups().with_learned(()):
