@@ -67,10 +67,11 @@ class NativeBlocks:
         self.before = live_blocks()
 
     def pytest_runtest_logfinish(self, nodeid: str) -> None:
+        # Garbage that a finalizer has touched, such as a failed task's, takes a further pass.
+        while live_blocks() > self.before and gc.collect():
+            pass
         if live_blocks() > self.before:
-            gc.collect()
-            if live_blocks() > self.before:
-                LEAKS.append(f"{nodeid} left {live_blocks() - self.before} native blocks")
+            LEAKS.append(f"{nodeid} left {live_blocks() - self.before} native blocks")
 
 
 class Notes:
