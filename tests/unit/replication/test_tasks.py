@@ -33,9 +33,12 @@ def test_a_failure_after_a_cancellation_is_logged_once(caplog, error, is_bug):
 
 
 def test_the_outcome_reaches_a_caller_that_waits():
+    async def succeed():
+        return "done"
+
     async def fail():
         raise LinkError("lost")
 
-    assert asyncio.run(uninterrupted(asyncio.sleep(0, "done"))) == "done"
+    assert asyncio.run(uninterrupted(succeed())) == "done"
     with pytest.raises(LinkError, match="lost"):
         asyncio.run(uninterrupted(fail()))
