@@ -5,9 +5,6 @@ It also handles the vote requests and hello messages of other sentinels.
 
 from __future__ import annotations
 
-import asyncio
-from typing import Final
-
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.glob import match
@@ -24,17 +21,13 @@ from sentinel.commands.common import (
     subcommand,
 )
 from sentinel.config.options import BAD_PORT, BAD_QUORUM, DUPLICATE_NAME
-from sentinel.core import election, failover, fencing, gossip, membership, polling
+from sentinel.core import election, failover, fencing, gossip, membership
 from sentinel.core.address import PORT_MAX, literal_ip
-from sentinel.core.environment import NEVER
 from sentinel.core.events import notify
 from sentinel.core.messages import HELLO_CHANNEL
-from sentinel.core.model import Group, Vote
+from sentinel.core.model import Vote
 from sentinel.core.selection import best_replica
-from sentinel.core.state import State
 from sentinel.runtime.service import Service
-
-RECHECK_SECONDS: Final = 0.01
 
 
 @subcommand("MONITOR", 6)
@@ -79,35 +72,11 @@ async def reset(service: Service, caller: Caller, args: list[bytes], reply: Repl
     reply.integer(len(groups))
 
 
-async def _refresh_reports(state: State, group: Group) -> None:
-    """Poll the servers that may set `sentinel-group`, and wait up to one polling period for them.
-
-    Their last reports may predate the `ready` or `active` that the caller has just seen, and a
-    sentinel that has just learned of a failover has none.
-    """
-    since = state.now
-    while not group.failover and state.now - since < polling.URGENT_PERIOD_MS:
-        awaited = [
-            one
-            for one in group.servers
-            if (one.asks_sentinels or one.reported_at == NEVER) and not one.is_down
-            if one.polled_at < since or one.answered_at is None
-        ]
-        if not awaited:
-            return
-        for server in awaited:
-            if server.answered_at is not None:  # one INFO at a time
-                server.polled_at = NEVER
-        await asyncio.sleep(RECHECK_SECONDS)
-
-
 @subcommand("FAILOVER", -3)
 async def force_failover(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Start a failover now, without an election; with COORDINATED, one that loses no writes."""
     if len(args) > 4:
         raise error("wrong number of arguments for 'sentinel|failover' command")
-    await _refresh_reports(service.state, group_named(service.state, args[2]))
-    # Look the group up again, because another client may have removed it meanwhile.
     group, coordinated = group_named(service.state, args[2]), len(args) == 4
     if coordinated and args[3].lower() != b"coordinated":
         raise error("Unknown failover option specified")

@@ -156,69 +156,6 @@ def test_it_is_turned_on_and_off_while_the_group_runs(fleet):
     assert FIELD not in info(second)
 
 
-def await_fresh_poll(group):
-    """Return just after the sentinel has polled the servers, a second before it does so again."""
-
-    def is_fresh():
-        _, cached = group.sentinel.ask("SENTINEL INFO-CACHE main")
-        return all(int(age) < 300 for age, _ in cached)
-
-    assert group.sentinel.ask("SENTINEL DEBUG info-period 200") == "OK"
-    group.until(is_fresh)
-    assert group.sentinel.ask("SENTINEL DEBUG info-period 10000") == "OK"
-
-
-@pytest.mark.parametrize(("before", "after"), [(0, 1), (1, 0)], ids=["on", "off"])
-def test_a_planned_switch_works_right_after_the_directive_changes(fleet, before, after):
-    group = Group(fleet, lines=[(f"min-sync-replicas {before}",)] * 3)
-    a = await_active(group)[0] if before else group.primary()
-    increment(group, a, 1)
-    await_fresh_poll(group)
-    assert a.ask(f"CONFIG SET min-sync-replicas {after}") == "OK"
-    group.until(lambda: info(a).get("sync_guarantee") == ("active" if after else None))
-    assert group.sentinel.ask("SENTINEL FAILOVER main COORDINATED") == "OK"
-    group.until(lambda: group.sentinel.primary_port() != a.port)
-    increment(group, group.primary(), 2)
-
-
-def test_a_planned_switch_waits_for_a_new_sentinels_first_reports(fleet):
-    group = Group(fleet, lines=[ON] * 3)
-    a, *_ = await_active(group)
-    increment(group, a, 1)
-    assert group.sentinel.ask("SENTINEL RESET main") == "1"
-    assert group.sentinel.ask("SENTINEL FAILOVER main") == "OK"
-    group.until(lambda: group.sentinel.primary_port() != a.port)
-    increment(group, await_active(group)[0], 2)
-
-
-def test_a_planned_switch_goes_by_the_current_priorities(fleet):
-    group = Group(fleet)
-    a = group.primary()
-    b, c = (one for one in group.servers if one is not a)
-    await_fresh_poll(group)
-    for one in b, c:
-        assert one.ask("CONFIG SET replica-priority 0") == "OK"
-    assert group.sentinel.ask("SENTINEL FAILOVER main COORDINATED").startswith("NOGOODSLAVE")
-    assert c.ask("CONFIG SET replica-priority 1") == "OK"
-    assert group.sentinel.ask("SENTINEL FAILOVER main COORDINATED") == "OK"
-    group.until(lambda: group.sentinel.primary_port() == c.port)
-
-
-def test_a_frozen_replica_does_not_hold_up_a_planned_switch(fleet):
-    group = Group(fleet, lines=[ON] * 3)
-    _, b, c = await_active(group)
-    assert group.sentinel.ask("SENTINEL SET main down-after-milliseconds 600000") == "OK"
-    pids = c.pids()
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        assert group.sentinel.ask("SENTINEL FAILOVER main") == "OK"
-        group.until(lambda: info(b)["role"] == "master")
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
-
-
 def test_only_listed_members_confirm_writes_whatever_address_they_announce(fleet):
     lines = *ON, "sync-replicas-timeout 1000", "replica-announce-ip localhost"
     group = Group(fleet, lines=[lines] * 3)
