@@ -30,7 +30,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, ParamSpec
+from typing import Final
 
 from actors.ipc.control import ControlFailure
 from actors.ipc.messages import AofRenamed, LinkAof, SyncAof, ToChild
@@ -89,7 +89,6 @@ NOT_NESTED: Final = (
     "Cannot keep the AOF files of all shards inside %s: %s. A backup of that directory alone will "
     "be incomplete; use 'shardctl backup'"
 )
-P = ParamSpec("P")
 
 
 @dataclass(eq=False, repr=False)
