@@ -15,6 +15,8 @@ from shardctl.common.escaping import printable
 from shardctl.common.options import print_result, refuse, server_command
 
 POLL_SECONDS: Final = 0.1
+REPORTS_SECONDS_MAX: Final = 2.0
+"""A sentinel polls the servers that set sentinel-group every second, and others less often."""
 
 
 @click.command()
@@ -75,18 +77,45 @@ def _switch(target: Target, group: str) -> tuple[str, str, str]:
     sentinel, own_group = _connect_to_sentinel(target)
     with sentinel:
         group = group or own_group or _only_group(sentinel)
-        before = as_dict(sentinel.call("SENTINEL", "MASTER", group))
+        old = _address(_primary(sentinel, group))
+        if (current := _address(_await_reports(sentinel, group))) != old:
+            refuse(f"Another failover has just replaced {old} with {current}. No switch was made.")
         sentinel.call("SENTINEL", "FAILOVER", group, "COORDINATED")
         # This loop ends, because the sentinel limits each stage to failover-timeout.
-        while "failover-state" in (after := as_dict(sentinel.call("SENTINEL", "MASTER", group))):
+        while "failover-state" in (after := _primary(sentinel, group)):
             time.sleep(POLL_SECONDS)
-    old, new = (f"{one['ip']}:{one['port']}" for one in (before, after))
-    if old == new:
+    if (new := _address(after)) == old:
         refuse(
             f"Failover aborted: {old} is still the primary, unless another sentinel is replacing "
             f"it. See the log of {sentinel.target}."
         )
     return group, old, new
+
+
+def _await_reports(sentinel: Client, group: str) -> dict[str, str]:
+    """Wait for the sentinel's next INFO from each server, and return its state of the primary.
+
+    A sentinel judges a request by its latest reports, which may predate a change that the operator
+    has just made. The wait ends early if a failover starts, or after REPORTS_SECONDS_MAX.
+    """
+    started = time.monotonic()
+    while True:
+        elapsed = time.monotonic() - started
+        replicas = map(as_dict, sentinel.call("SENTINEL", "REPLICAS", group))
+        primary = _primary(sentinel, group)
+        # The age is 0 until a server's first report.
+        is_fresh = all(0 < int(x["info-refresh"]) < 1000 * elapsed for x in (primary, *replicas))
+        if is_fresh or "failover-state" in primary or elapsed >= REPORTS_SECONDS_MAX:
+            return primary
+        time.sleep(POLL_SECONDS)
+
+
+def _primary(sentinel: Client, group: str) -> dict[str, str]:
+    return as_dict(sentinel.call("SENTINEL", "MASTER", group))
+
+
+def _address(server: dict[str, str]) -> str:
+    return f"{server['ip']}:{server['port']}"
 
 
 def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
