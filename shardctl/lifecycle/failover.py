@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import time
 from dataclasses import replace
@@ -16,7 +17,7 @@ from shardctl.common.options import print_result, refuse, server_command
 
 POLL_SECONDS: Final = 0.1
 REPORTS_SECONDS_MAX: Final = 2.0
-"""A sentinel polls the servers that set sentinel-group every second, and others less often."""
+"""Our sentinels poll a server with sentinel-group every second. Slower polls are not awaited."""
 
 
 @click.command()
@@ -79,7 +80,9 @@ def _switch(target: Target, group: str) -> tuple[str, str, str]:
         group = group or own_group or _only_group(sentinel)
         old = _address(_primary(sentinel, group))
         if (current := _address(_await_reports(sentinel, group))) != old:
-            refuse(f"Another failover has just replaced {old} with {current}. No switch was made.")
+            refuse(
+                f"No switch was made: the sentinel has just learned that {current} replaced {old}."
+            )
         sentinel.call("SENTINEL", "FAILOVER", group, "COORDINATED")
         # This loop ends, because the sentinel limits each stage to failover-timeout.
         while "failover-state" in (after := _primary(sentinel, group)):
@@ -101,12 +104,14 @@ def _await_reports(sentinel: Client, group: str) -> dict[str, str]:
     started = time.monotonic()
     while True:
         elapsed = time.monotonic() - started
-        replicas = map(as_dict, sentinel.call("SENTINEL", "REPLICAS", group))
         primary = _primary(sentinel, group)
-        # The age is 0 until a server's first report.
-        is_fresh = all(0 < int(x["info-refresh"]) < 1000 * elapsed for x in (primary, *replicas))
-        if is_fresh or "failover-state" in primary or elapsed >= REPORTS_SECONDS_MAX:
+        if "failover-state" in primary or elapsed >= REPORTS_SECONDS_MAX:
             return primary
+        with contextlib.suppress(ServerError):  # an ACL user may lack SENTINEL REPLICAS
+            servers = primary, *map(as_dict, sentinel.call("SENTINEL", "REPLICAS", group))
+            # The age is 0 until a server's first report.
+            if all(0 < int(one["info-refresh"]) < 1000 * elapsed for one in servers):
+                return primary
         time.sleep(POLL_SECONDS)
 
 

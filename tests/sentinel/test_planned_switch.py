@@ -25,8 +25,9 @@ def fleet():
         yield fleet
 
 
-def switch(server):
-    return CliRunner().invoke(failover.failover, ["-p", str(server.port), "--timeout", "120"])
+def switch(server, *options):
+    words = ["-p", str(server.port), "--timeout", "120", *options]
+    return CliRunner().invoke(failover.failover, words)
 
 
 def assert_switches(group, old):
@@ -83,6 +84,15 @@ def test_it_goes_by_the_current_priorities(fleet):
     assert group.sentinel.primary_port() == c.port
 
 
+def test_its_user_need_not_be_allowed_to_list_replicas(fleet):
+    group = Group(fleet)
+    a = group.primary()
+    assert group.sentinel.ask("ACL SETUSER operator on >secret +@all -sentinel|replicas") == "OK"
+    result = switch(group.sentinel, "--user", "operator", "-a", "secret")
+    assert result.exit_code == 0, result.output
+    assert group.sentinel.primary_port() != a.port
+
+
 def test_a_frozen_replica_does_not_block_it(fleet):
     group = Group(fleet, lines=[ON] * 3)
     a, b, c = await_active(group)
@@ -111,5 +121,6 @@ def test_it_does_not_follow_another_failover_with_its_own(fleet, monkeypatch):
     monkeypatch.setattr(failover, "time", clock)
     result = switch(a)
     assert result.exit_code == 1
-    assert f"Another failover has just replaced 127.0.0.1:{a.port}" in result.output
+    assert result.output.startswith("No switch was made")
+    assert f"replaced 127.0.0.1:{a.port}" in result.output
     assert group.sentinel.log().count("Manual failover") == 1
