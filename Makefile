@@ -290,6 +290,7 @@ clean:
 
 # Most modules of these packages are never imported, so their bytecode is left to the first use.
 .stamps/cython: .stamps/python pyproject.toml
+	@$(PY) scripts/check_machine.py || { echo "To replace $(PY), run make clean" >&2; exit 1; }
 	@$(INSTALL) --no-compile $$($(PY) scripts/dependencies.py --only build)
 	@touch $@
 

@@ -126,17 +126,18 @@ def kernels() -> list[Extension]:
     ]
 
 
-def refuse_without_compiler() -> None:
-    """Exit with installation advice if there is no compiler, rather than fail minutes later."""
-    check = runpy.run_path(str(ROOT / "scripts" / "check_machine.py"))["missing"]
-    missing = list(check(""))
-    if missing:
+def check_prerequisites() -> None:
+    """Exit with installation advice if the build cannot work, rather than fail minutes later."""
+    machine = runpy.run_path(str(ROOT / "scripts" / "check_machine.py"))
+    is_compiling = COMPILING.intersection(sys.argv) and "--skip-build" not in sys.argv
+    # Older versions of pip would blame a dependency before they reported requires-python.
+    is_too_old = sys.version_info < machine["SUPPORTED"]
+    if (is_compiling or is_too_old) and (missing := list(machine["missing"](""))):
         sys.exit("\n".join(["shardis has to be compiled, which is not possible here:", *missing]))
 
 
 if __name__ == "__main__":
-    if COMPILING.intersection(sys.argv) and "--skip-build" not in sys.argv:
-        refuse_without_compiler()
+    check_prerequisites()
     setup(
         license="BSD-3-Clause",
         cmdclass={"install_lib": InstallUnderOneName, "build_ext": Build},

@@ -120,6 +120,35 @@ def test_make_stops_there_and_never_breaks_the_packages_of_the_system(
     assert "break-system-packages" not in (ROOT / "Makefile").read_text()
 
 
+def test_make_refuses_an_environment_that_an_older_python_made(tmp_path):
+    for name in ("Makefile", "pyproject.toml"):
+        shutil.copy(ROOT / name, tmp_path)
+    shutil.copytree(ROOT / "scripts", tmp_path / "scripts")
+    (tmp_path / "sitecustomize.py").write_text("import sys\nsys.version_info = 3, 11, 0\n")
+    (tmp_path / ".stamps").mkdir()
+    (tmp_path / ".stamps" / "python").write_text(sys.executable)
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path), "MAKEFLAGS": ""}
+    done = subprocess.run(
+        ["make", ".stamps/run"], cwd=tmp_path, env=environment, capture_output=True, text=True
+    )
+    assert done.returncode != 0
+    assert "Python 3.11 is too old" in done.stderr
+    assert "run make clean" in done.stderr
+
+
+def test_setup_refuses_an_older_python_before_pip_resolves_the_dependencies():
+    program = (
+        "import runpy, setuptools, sys\n"
+        "sys.version_info = 3, 11, 0\n"
+        "runpy.run_path('setup.py', run_name='__main__')"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program, "--name"], cwd=ROOT, capture_output=True, text=True
+    )
+    assert done.returncode != 0
+    assert "Python 3.11 is too old" in done.stderr
+
+
 def test_a_python_newer_than_the_tested_ones_needs_consent(monkeypatch) -> None:
     def problems(minor):
         with monkeypatch.context() as patch:
