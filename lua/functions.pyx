@@ -86,11 +86,16 @@ cdef object state_of(Functions functions, dict some):
     return fingerprint(functions.interpreter.machine.state, references)
 
 
+cdef bint has_changed(Functions functions, library) except -1:
+    return not library.initial_state or state_of(
+        functions, library.functions) != library.initial_state
+
+
 cdef int reset_variables(Functions functions, library) except -1:
     """Run a library's code again, unless its variables are as that left them."""
     cdef bint limited = functions.limited
     cdef Function function, fresh
-    if not library.initial_state or state_of(functions, library.functions) != library.initial_state:
+    if has_changed(functions, library):
         functions.limited = False
         try:
             reloaded = functions.compile(library.code)
@@ -170,6 +175,14 @@ cdef class Functions(Registrar):
         for function in self.registered.values():
             function.code, function.library = code, name
         return Library(name, code, self.registered, state_of(self, self.registered))
+
+    def stateful(self):
+        """The names of the libraries whose variables differ from those at their load. O(values)"""
+        return [
+            name for name, library in self.libraries.items()
+            if not any([(<Function>one).is_suspect for one in library.functions.values()])
+            and has_changed(self, library)
+        ]
 
     def discard_run(self, bytes name not None):
         """A run of this function was rolled back, so its library's variables must not be used."""

@@ -406,6 +406,8 @@ class ShardProcess:
                 return self.sampling.answer(message)
             case "libraries":
                 return current_definitions(self.runner.context, with_hints=True)
+            case "stateful-libraries":
+                return self.scripts.functions.stateful()
             case "cached-scripts":
                 return self.runner.context.scripts.scripts.export(message["bytes"])
             case "cache-scripts":

@@ -65,6 +65,24 @@ def test_status_says_what_holds_back_a_change(own_server):
     until(lambda: "on hold" not in shape_of(server)["outlook"])
 
 
+def test_a_library_with_changed_variables_holds_back_the_split_but_causes_no_merge(own_server):
+    server = own_server(shards=0, workers=1)
+    library = """#!lua name=ids
+        local last, step = 0, {1}
+        redis.register_function('peek', function() return last + step[1] end)
+        redis.register_function('next', function() last = last + step[1] return last end)"""
+    call(server, "FUNCTION", "LOAD", library)
+    assert call(server, "FCALL", "next", 1, "a") == b":1\r\n"
+    assert b"library ids keeps state" in call(server, "DEBUG", "RESHAPE", 2)
+    assert call(server, "FCALL", "next", 1, "b") == b":2\r\n"
+    assert "library ids keeps state" in shape_of(server)["outlook"]
+    call(server, "FUNCTION", "LOAD", "REPLACE", library)
+    assert call(server, "FCALL", "peek", 1, "a") == b":1\r\n"
+    reshape(server, 2)
+    call(server, "FCALL", "next", 1, "a")
+    reshape(server, 3)
+
+
 def test_existing_data_keeps_its_count_until_it_opts_in(own_server):
     server = own_server(shards=3, workers=1, extra=RDB)
     assert b"shards auto is off" in call(server, "DEBUG", "RESHAPE", 1)

@@ -1,4 +1,4 @@
-"""Fetches a starting shard's function libraries and search index definitions from another shard."""
+"""Asks the shards about their function libraries and search index definitions."""
 
 from __future__ import annotations
 
@@ -24,4 +24,20 @@ async def libraries_beside(supervisor: Supervisor, child: Child) -> list[bytes] 
         (codes,) = await supervisor.ask([shard], {"op": "libraries"}, ASK_SECONDS_MAX)
         if codes is not None:
             return list(codes)
+    return None
+
+
+async def why_libraries_need_one_shard(supervisor: Supervisor) -> str | None:
+    """Return why the only shard must not be split, or None.
+
+    Each shard loads its own instance of a library, so a split would fork the library's variables.
+    """
+    (names,) = await supervisor.ask(supervisor.shards, {"op": "stateful-libraries"}, ASK_SECONDS_MAX)
+    if names is None:
+        return "the shard did not report on its function libraries"
+    if names:
+        return (
+            f"the function library {min(names).decode()} keeps state in its variables, which "
+            "shards cannot share"
+        )
     return None

@@ -24,6 +24,7 @@ from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, default_shards, has_explicit_shards
+from router.control.lifecycle.libraries import why_libraries_need_one_shard
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
@@ -179,6 +180,9 @@ class Reshaper:
         return self._mode.record.target if self._mode.record else 0
 
     async def _refusal(self, count: int, busy: Busy) -> str | None:
+        is_split = self.shards == 1 < count
+        if is_split and (reason := await why_libraries_need_one_shard(self._supervisor)):
+            return reason
         try:
             await self._resizer.admit(count)
         except ResizeError as error:
@@ -264,12 +268,13 @@ class Reshaper:
         """Resize to `count` shards, for DEBUG RESHAPE. Raises ResizeError."""
         if hindrance := self.hindrance():
             raise ResizeError(hindrance)
-        self._forced_until = float("inf")
+        until, self._forced_until = self._forced_until, math.inf
         try:
             if not await self.resize(count, FORCED):
                 raise ResizeError(self._setback or "shards auto was turned off")
+            until = time.monotonic() + FORCED_SECONDS
         finally:
-            self._forced_until = time.monotonic() + FORCED_SECONDS
+            self._forced_until = until
 
     async def run(self) -> None:
         """Check every CHECK_SECONDS for an unfinished automatic resize, and resume it.
