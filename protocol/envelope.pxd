@@ -180,6 +180,7 @@ cdef packed struct RunHeader:
     uint8_t round               # a script of its client is unanswered, which may come back; 0: none is
     uint32_t order              # counts the worker's runs for all shards, modulo 2^32
     uint8_t cluster             # ClusterFlag
+    uint8_t overtakable         # it writes, and its client's next writes may go to other shards at once
 
 cdef packed struct TransactionHeader:
     uint64_t id                 # actors.boot.coordinator << TRANSACTION_COUNTER_BITS | a counter

@@ -18,3 +18,6 @@ cdef packed struct Share:       # followed by `count` indexes, each a uint32_t
 
 cdef enum:
     SHARE_TAG = 64              # unlike a command, it does not start with "*"
+    # In place of the database of an empty record: see shards/execution/batch/overtaking.
+    GAP_BEGINS = 0x7FFFFFFF
+    GAP_ENDS = 0x7FFFFFFE

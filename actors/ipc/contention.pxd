@@ -17,7 +17,8 @@ cdef enum:
 cdef struct Contention:         # of one shard, which is its only writer
     int64_t locked_since_ms     # the Unix time of its oldest open-ended lock; 0: it has none
     uint32_t awaited_keys       # that clients are blocked on
-    char padding[52]
+    uint32_t has_gap            # see shards/execution/batch/overtaking
+    char padding[48]
     uint32_t awaited[AWAITED_CELLS]     # the same keys, counted by `awaited_cell`
 
 

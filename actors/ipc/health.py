@@ -40,11 +40,13 @@ RECOVERY_MS: Final = BEAT_MS
 """How long a fault outlasts its cause, so that a resumed process refuses its queued writes."""
 LOOK_MS_MIN: Final = 100
 """The minimum interval between evaluations across all processes, which bounds their total cost."""
+SENTINEL_ABSENCE_MS: Final = 60_000
+"""Sentinels reconnect to a server that stalls, so they count as present for this much longer."""
 CULPRIT_BITS: Final = 16
 CULPRIT_MASK: Final = (1 << CULPRIT_BITS) - 1
 
 _GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _WORKER = range(6)
-_REPLICATED, _CONTESTED, _OLD_MEMBERS, _HEARD_REPLICAS, _FIELDS = range(6, 11)
+_REPLICATED, _CONTESTED, _SENTINEL_SEEN_AT, _HEARD_REPLICAS, _FIELDS = range(6, 11)
 
 
 class Health:
@@ -136,17 +138,13 @@ class Health:
         """
         self._fields[_CONTESTED] = is_contested
 
-    def set_old_members(self, has_some: bool) -> None:
-        self._fields[_OLD_MEMBERS] = has_some
+    def note_sentinel(self) -> None:
+        self._fields[_SENTINEL_SEEN_AT] = self.vitals.clock()
 
-    def has_old_members(self) -> bool:
-        """Return whether another server in this Sentinel group runs an older shardis version.
-
-        That happens during a rolling upgrade.
-        """
-        # While this is true, all replicas count towards min-sync-replicas, and not only those that
-        # take part in failover elections.
-        return bool(self._fields[_OLD_MEMBERS])
+    def has_sentinels(self) -> bool:
+        """Return whether a sentinel has recently been connected, and so could start a failover."""
+        seen_at = self._fields[_SENTINEL_SEEN_AT]
+        return bool(seen_at) and self.vitals.clock() - seen_at < SENTINEL_ABSENCE_MS
 
     def set_good_replicas(self, count: int, heard: int = 0) -> None:
         """`heard` also counts the replicas that answer, but are behind."""

@@ -50,7 +50,8 @@ cdef struct Outbox:             # of one worker
 cdef struct Progress:           # of one shard; a cache line
     int64_t admitted            # it has admitted all its rounds up to this position
     int64_t epoch               # 0: it has never started
-    char padding[48]
+    int64_t overtakable         # its last round with such a run (RunHeader); written by workers
+    char padding[40]
 
 cdef class Rounds:
     cdef char *base             # owned mapping

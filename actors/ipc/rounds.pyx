@@ -125,6 +125,14 @@ cdef class Rounds:
                     lowest = min(lowest, done)
         return lowest
 
+    def awaits_overtakable(self, int shards):
+        """Whether a shard has yet to admit a write that later ones may have overtaken. O(shards)"""
+        cdef Progress *row
+        for row in self.progress[:min(shards, <int>SHARDS_MAX)]:
+            if load(&row.overtakable) > load(&row.admitted):
+                return True
+        return False
+
     cdef int64_t version(self) noexcept nogil:
         return load(self.joins)
 

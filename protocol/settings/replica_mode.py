@@ -1,8 +1,4 @@
-"""Derives two things from the replication settings: the effective maxmemory, and fencing.
-
-Fencing means that a primary pauses writes while one of its processes is stalled. The stall could
-trigger a failover, which would lose those writes.
-"""
+"""Derives the effective maxmemory, and whether to expect failovers, from the settings."""
 
 from __future__ import annotations
 
@@ -20,10 +16,7 @@ def enforced_maxmemory(values: Mapping[str, Any]) -> int:
     return int(values["maxmemory"])
 
 
-def has_fence(settings: Mapping[str, Any]) -> bool:
-    """Whether these settings make a primary pause writes while one of its processes is stalled.
-
-    This avoids acknowledging writes that would be lost if the stall triggers a failover.
-    """
+def expects_failovers(settings: Mapping[str, Any]) -> bool:
+    """Whether these settings ask for failovers that lose as few writes as possible."""
     wants_replicas = settings["min-replicas-to-write"] and settings["min-replicas-max-lag"]
     return bool(wants_replicas or settings["sentinel-group"])

@@ -19,7 +19,6 @@ class Confirmer:
     or stopped. `is_frozen` returns whether GETACK must be kept out of the stream.
     """
 
-    counts_all: Callable[[], bool]  # whether to count replicas that take no part in elections
     is_member: Callable[[Replica], bool]  # whether a replica belongs to the Sentinel group
     poller: Poller | None  # if set, it reads the replicas' ACKs instead of the event loop
     def __init__(

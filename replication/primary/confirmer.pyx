@@ -39,13 +39,12 @@ cdef class Confirmer:
     cdef Confirmations board
     cdef object settings, replicas, history, stream, waits, is_changing, is_frozen
     cdef object on_drained, take_waiting
-    cdef public object counts_all, is_member, poller
+    cdef public object is_member, poller
     cdef readonly bint is_on
     cdef int64_t on_until_us, timeout_us, leased_us
     cdef int64_t leased_offset  # of the last confirmation; -1: none since `restart`
     cdef int64_t marked_us      # `asked_us` at the last mark
     cdef list members           # the replicas whose acknowledgements count
-    cdef list stand_ins         # the others, while `counts_all`
     cdef Mark mark              # while `is_draining`, as of the drain's start and without an offset
     cdef bint has_mark, is_draining, is_advancing
     cdef bint has_asked         # in this history, and since it was turned on
@@ -57,9 +56,9 @@ cdef class Confirmer:
         self.stream, self.waits = stream, waits
         self.is_changing, self.is_frozen = is_changing, is_frozen
         self.on_drained, self.take_waiting = self._drained, (<object>board).take_waiting
-        self.counts_all, self.is_member = bool, lambda replica: True
+        self.is_member = lambda replica: True
         self.marked_us = self.leased_offset = -1
-        self.members, self.stand_ins = [], []
+        self.members = []
         board.replicas, board.window = 0, WINDOW_BYTES_MIN
         waits.clock, waits.on_nudge = (<object>board).now_us, self._nudged
 
@@ -77,24 +76,19 @@ cdef class Confirmer:
             self.waits.always_asks = self.is_on
             self.stream.set_on_poll(self.advance if self.is_on else None)
             self.restart()
-        self.members, self.stand_ins = [], []
+        self.members = []
         for one in self.replicas.online:
-            if not one.acknowledges:
-                continue
             # Only a replica that takes part in elections keeps its writes beyond this primary.
-            if one.request.handshake.sync and self.is_member(one):
+            if one.acknowledges and one.request.handshake.sync and self.is_member(one):
                 self.members.append(one)
-            elif self.counts_all():
-                self.stand_ins.append(one)
-        voters = self.members + self.stand_ins
-        for one in voters if self._is_whole() else ():
+        for one in self.members if self._is_whole() else ():
             count += one.acked >= 0
             if self.is_on and one.acked >= 0 and self.poller is not None:
                 one.read_directly(self.poller)
             is_idle = one.input_us and one.acked == self.history.offset
             if self.is_on and is_idle and self.is_frozen():
                 one.send(HEARTBEAT)
-        if not (self.is_on and count and self.replicas.fastest in voters):
+        if not (self.is_on and count and self.replicas.fastest in self.members):
             self.replicas.fastest = None
         if count != board.replicas:
             board.replicas = count
@@ -119,7 +113,7 @@ cdef class Confirmer:
         return self.leased_offset if self.leased_offset >= 0 and self.board.has_lease else None
 
     def acknowledged(self, Replica replica not None):
-        if len(self.members) + len(self.stand_ins) != word_load(&self.board.words.replicas):
+        if len(self.members) != word_load(&self.board.words.replicas):
             self.refresh()      # it may be a replica's first
         if self.has_mark:
             self.advance()
@@ -137,9 +131,8 @@ cdef class Confirmer:
         if one.received >= one.probe_offset:
             one.heard_us = max(one.heard_us, one.probe_us)
             one.probe_offset, one.probe_us = self.history.offset + 1, now_us
-        is_voter = one in self.members or (one in self.stand_ins and self.counts_all())
         is_needed = self.has_mark or self.is_draining or self.is_frozen()
-        if is_voter and is_needed and self.leased_offset >= 0 and self._is_whole():
+        if one in self.members and is_needed and self.leased_offset >= 0 and self._is_whole():
             self._confirm(word_load(&self.board.words.confirmed), one.heard_us)
 
     cdef _confirm(self, int64_t written, int64_t heard_us):
@@ -168,9 +161,6 @@ cdef class Confirmer:
         cdef Replica one
         for one in self.members:
             if one.received >= offset:
-                return one
-        for one in self.stand_ins:
-            if one.received >= offset and self.counts_all():
                 return one
         return None
 
@@ -209,8 +199,7 @@ cdef class Confirmer:
 
     cdef bint _begin(self) except -1:
         # Without cursors, a transaction has been deferred, and a drain would not cover it.
-        if not (self.members or self.stand_ins) or not self._is_whole() or (
-                self.stream.cursors is None):
+        if not self.members or not self._is_whole() or self.stream.cursors is None:
             return False
         cdef int64_t now_us = self.board.now_us()
         cdef int64_t confirmed = word_load(&self.board.words.confirmed)

@@ -26,7 +26,7 @@ from actors.ipc.control import ControlLink
 from actors.ipc.messages import GiveOrder, ToChild, ToRouter
 from actors.system.scheduling import apply_scheduling
 from protocol.client.requests import encode
-from protocol.settings.replica_mode import has_fence
+from protocol.settings.replica_mode import expects_failovers
 from protocol.table import NativeTable
 from replication import orders
 from replication.checkpoint import Checkpoint
@@ -107,7 +107,6 @@ class Replicator(Worker):
         self.replicas.confirmed_offset = self.confirmer.confirmed_offset
         self._recognized: set[int] = set()  # replicas' client IDs; see orders.Recognize
         self.confirmer.is_member = self._is_member
-        self.confirmer.counts_all = boot.health.has_old_members
         if not self._is_taking_over:
             self.confirmer.history_changed()
         self._servers: dict[str, asyncio.Server | Handover] = {}
@@ -151,7 +150,7 @@ class Replicator(Worker):
     def _configure_stream(self) -> None:
         if not self._is_taking_over:
             self.confirmer.refresh()
-            if is_urgent := has_fence(self.settings) or self.confirmer.is_on:
+            if is_urgent := expects_failovers(self.settings) or self.confirmer.is_on:
                 self._checkpoint.use(True)
             self.stream.set_urgent(is_urgent, outlasts_shards=bool(self.settings["sentinel-group"]))
 
@@ -365,7 +364,7 @@ class Replicator(Worker):
     async def _settle(self) -> None:
         if self.link is not None:
             await self.link.between_rounds()
-        await self.stream.drain()
+        await self.stream.drain(is_cut=True)
 
     async def _deliver(self, seconds: float) -> bool:
         replicas = max(len(self.replicas.online), 1)

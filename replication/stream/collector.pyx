@@ -18,7 +18,7 @@ from replication.stream.merger import Merger, StreamBroken
 from replication.stream.ring import Ring
 
 cimport cython
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint64_t
 from posix.unistd cimport read
 
 cdef extern from "<poll.h>" nogil:
@@ -42,10 +42,10 @@ IDLE_POLL_SECONDS = 0.25
 BLOCKED_POLLS_MAX = 60_000
 """After so many POLL_SECONDS, a transaction's missing part counts as lost."""
 LATE_POLLS_MAX = 5_000
-"""After so many, the stream stops waiting for a shard that admits no rounds. Only the order of
-pipelines that are still unanswered is lost by that."""
+"""After so many, the stream stops waiting for a shard that admits no rounds, for that shard's
+transactions, or for a gap to end. Only the order of unanswered pipelines is lost by that."""
 URGENT_POLLS_MAX = 500
-"""The same while `is_urgent`. The stream then also stops waiting for that shard's transactions."""
+"""The same if no such pipeline is in flight, or if a failover may follow."""
 SHORT_POLLS_MAX = 50
 SHORT_BYTES_MIN = 4 << 20
 """The same when memory is short, once so many bytes are queued."""
@@ -66,6 +66,7 @@ cdef class Collector:
     cdef public bint is_suspended   # it takes rings, but reads nothing
     cdef public bint lacks_rings    # likewise, because some with earlier records have yet to come
     cdef public bint outlasts_shards
+    cdef public object is_watched   # returns whether sentinels could start a failover
     cdef public object on_poll  # called after each one, and before one for a wake-up; or None
     cdef object _poller         # watches the shards' connections; None: the loop does
     cdef uint64_t _polls
@@ -77,12 +78,13 @@ cdef class Collector:
     cdef list _accepted         # connections whose rings have not arrived yet
     cdef dict _rings            # by connection
     cdef object _drains         # (stamp, callback), oldest first
+    cdef int64_t _cut           # the stamp of a drain for which all shards are held; or INT64_MAX
     cdef bint _has_new_ring
     cdef bint _is_impatient     # memory was short during this stall; see SHORT_POLLS_MAX
     cdef bint _asleep, _wakeups_requested
     cdef bint _was_busy         # since the timer was set
-    cdef uint64_t _blocked_on
-    cdef int64_t _admitted, _blocked_polls, _late_polls
+    cdef uint64_t _blocked_on, _bridges
+    cdef int64_t _admitted, _blocked_polls, _late_polls, _bridge_polls
     cdef int64_t _periods       # of POLL_SECONDS, for which the timer was set
     cdef int64_t _emitted_bytes  # since then
     cdef double _paced_at, _level   # of the leaky bucket
@@ -102,6 +104,8 @@ cdef class Collector:
         self._accepted = []
         self._rings = {}
         self._drains = deque()
+        self._cut = INT64_MAX
+        self.is_watched = bool
         self._periods = 1
         loop.add_reader(self._listener.fileno(), self._poll)
 
@@ -128,9 +132,15 @@ cdef class Collector:
                 connection.close()
             self._arrivals.fd, self._accepted = -1, []
 
-    def after_drain(self, callback):
-        """Call back when every write so far has been emitted, or the collector has closed."""
-        self._drains.append((self._rounds.latest(), callback))
+    def after_drain(self, callback, bint is_cut=False):
+        """Call back when every write so far has been emitted, or the collector has closed.
+
+        `is_cut`: all shards are held at one position, so no write has overtaken another.
+        """
+        latest = self._rounds.latest()
+        self._drains.append((latest, callback))
+        if is_cut:
+            self._cut = min(self._cut, latest)
         self._poll()
         if self._drains and self._periods > 1 and self._timer is not None and not self.closed:
             self._timer.cancel()    # a shard is behind, and will not announce that it has caught up
@@ -188,7 +198,7 @@ cdef class Collector:
             if self.is_suspended or self.lacks_rings:
                 return
             self.merger.keeps_cursors = self._on_merge is not None
-            data = self.merger.merge(limit, self._defers())
+            data = self.merger.merge(limit, self._defers(), self._split_at())
             self._check_progress()
         except (StreamBroken, OSError) as error:
             self.close()
@@ -216,16 +226,27 @@ cdef class Collector:
         # open position, its records can overtake nothing, so a held reply need not wait for that.
         if latest == admitted + 1 and self.on_poll is not None:
             return latest
-        polls_max = URGENT_POLLS_MAX if self.is_urgent else LATE_POLLS_MAX
-        is_late = self._late_polls > polls_max or self._is_impatient
-        return latest if is_late or self.has_gap else admitted
+        return latest if self._gives_up(self._late_polls) or self.has_gap else admitted
+
+    cdef bint _gives_up(self, int64_t polls) except -1:
+        """Whether acknowledged writes have waited long enough, after so many polls."""
+        if polls <= URGENT_POLLS_MAX or self._is_impatient:
+            return self._is_impatient
+        return (polls > LATE_POLLS_MAX or self.is_urgent or self.is_watched()
+                or not (self.merger.gaps or self._rounds.awaits_overtakable(self.shards)))
 
     cdef bint _defers(self) except -1:
-        is_late = max(self._late_polls, self._blocked_polls) > URGENT_POLLS_MAX
-        return self.is_urgent and is_late or self._is_impatient
+        return self._gives_up(max(self._late_polls, self._blocked_polls))
+
+    cdef int64_t _split_at(self) except -2:
+        """The stamp from which the merger is to emit the writes that it holds for a gap."""
+        if not self.merger.gaps or self.merger.bridges != self._bridges:
+            self._bridges, self._bridge_polls = self.merger.bridges, 0
+        return -1 if self._gives_up(self._bridge_polls) else self._cut
 
     cdef _check_memory(self):
-        if max(self._late_polls, self._blocked_polls) <= SHORT_POLLS_MAX or self.is_urgent:
+        polls = max(self._late_polls, self._blocked_polls, self._bridge_polls)
+        if polls <= SHORT_POLLS_MAX or self.is_urgent:
             self._is_impatient = False
         elif not self._is_impatient and self.merger.queued_bytes >= SHORT_BYTES_MIN:
             self._is_impatient = PRESSURE.poll() >= Level.GIVE_BACK
@@ -239,6 +260,8 @@ cdef class Collector:
     cpdef _end_drains(self):
         while self._drains and (self.closed or self._drains[0][0] <= self.merger.merged):
             self._drains.popleft()[1]()
+        if self._cut != INT64_MAX and self._cut <= self.merger.merged:
+            self._cut = INT64_MAX
 
     cdef _request_spills(self):
         for connection, ring in self._rings.items():
@@ -277,6 +300,7 @@ cdef class Collector:
         self._timer = None
         self._blocked_polls += self._periods
         self._late_polls += self._periods
+        self._bridge_polls += self._periods
         if self._was_busy:      # drains keep the rings empty
             self._stay_awake()
         self._poll()

@@ -19,12 +19,13 @@ class Merger:
 
     keeps_cursors: bool  # wait for all parts of a bundle, so that `cursors` has a result
     shards_are_alive: Callable[[], bool]  # if not, nothing passes an incomplete transaction
-    def merge(self, limit: int, defers: bool = False) -> bytes:
+    def merge(self, limit: int, defers: bool = False, split_at: int = ...) -> bytes:
         """Return the next commands with stamps up to `limit`. O(bytes). Raises StreamBroken.
 
         Merging stops at a cross-shard transaction that still lacks some shard's writes. With
         `defers`, it skips that transaction instead, and emits it once it is complete. A long queue
-        takes several calls; see `merged`.
+        takes several calls; see `merged`. While a ring has a gap, the commands are held back, unless
+        everything up to the stamp `split_at` has been merged.
         """
 
     def cursors(self) -> tuple[dict[int, int], dict[int, tuple[int, bool]]] | None:
@@ -55,6 +56,14 @@ class Merger:
     @property
     def emitted_bytes(self) -> int:
         """The total length of what `merge` has returned."""
+
+    @property
+    def gaps(self) -> int:
+        """The number of rings whose shard has parked a write that others may have overtaken."""
+
+    @property
+    def bridges(self) -> int:
+        """How often `gaps` has risen from 0."""
 
     @property
     def blocked_on(self) -> int:

@@ -19,6 +19,9 @@ Contract
    still true after the rings were read.
 6. Other records are copied without parsing. The output never ends inside a transaction.
 7. A long queue goes out over several calls, so that it is never in memory twice.
+8. While any ring has a gap (shards/execution/batch/overtaking), the output is held back. It then
+   goes out as one transaction, the *bridge*. A bridge is split where `merge` is told to, and when
+   it gets too large.
 """
 
 cimport cython
@@ -29,9 +32,9 @@ from libc.string cimport memcpy, memmove, memset, strncmp
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.bundles cimport BUNDLE_BIT
-from protocol.marks cimport SHARE_TAG, Share
+from protocol.marks cimport GAP_BEGINS, GAP_ENDS, SHARE_TAG, Share
 from protocol.native cimport likely, unlikely
-from protocol.native_knobs cimport Knob, knob, observed
+from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport Span
@@ -55,6 +58,11 @@ cdef enum:
 
 # What one merge emits beyond the bytes that it has read.
 cdef Knob CATCH_UP_BYTES = knob("merge-catch-up-bytes", 2 << 20, lowest=1024)
+# A replica needs up to twice the size of a transaction to apply it.
+cdef Knob BRIDGE_BYTES_MAX = knob("bridge-bytes", 16 << 20, lowest=1024)
+
+cdef const char *MULTI = b"*1\r\n$5\r\nMULTI\r\n"
+cdef const char *EXEC = b"*1\r\n$4\r\nEXEC\r\n"
 
 cdef struct Arguments:              # of one key, in RESP
     const char *data
@@ -78,6 +86,7 @@ cdef class Queue:
     cdef size_t largest
     cdef size_t released        # the pages before this offset have been returned
     cdef bint closed
+    cdef bint has_gap           # as of the frames that have gone out
 
     def __dealloc__(self):
         buffer_free(&self.frames)
@@ -199,6 +208,11 @@ cdef class Merger:
     cdef readonly bint idle
     cdef public bint keeps_cursors
     cdef public object shards_are_alive
+    cdef readonly uint32_t gaps     # queues with one
+    cdef readonly uint64_t bridges  # how many have begun
+    cdef size_t bridge_start    # in `out`, while there are gaps
+    cdef int64_t bridge_stamp   # it has no earlier record
+    cdef object bridge_cursors  # in front of it
     cdef object were_alive      # its result in this merge; None until that is needed
 
     def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX):
@@ -225,6 +239,8 @@ cdef class Merger:
     def cursors(self):
         cdef Queue queue
         cdef PendingCommit transaction
+        if self.gaps and self.out.used > self.bridge_start:
+            return self.bridge_cursors
         split = {}
         for number, count in self.taken.items():
             transaction = self.transactions.get(number)
@@ -253,13 +269,13 @@ cdef class Merger:
     def reselect(self):
         self.database = -1
 
-    def merge(self, int64_t limit, bint defers=False):
+    def merge(self, int64_t limit, bint defers=False, int64_t split_at=INT64_MAX):
         cdef Queue queue
         cdef PendingCommit transaction
         cdef size_t queued = 0
         self.idle = True
         self.merged = INT64_MAX
-        self.out_bytes_max = CATCH_UP_BYTES.value
+        self.out_bytes_max = self.out.used + CATCH_UP_BYTES.value
         for queue in self.queues:
             if not self._read(queue):
                 limit = min(limit, queue.last_stamp)
@@ -279,17 +295,69 @@ cdef class Merger:
                 self.merged = min(self.merged, queue.stamp() - 1)
             queue.compact()
             if queue.closed and queue.start == queue.end:
+                self._set_gap(queue, False, 0)
                 self.queues.remove(queue)
+        cdef size_t held = self._hold_bridge(split_at) if unlikely(self.gaps) else 0
+        queued += held
         self.idle &= self.merged == INT64_MAX
         self.queued_bytes = queued
-        self.emitted_bytes += self.out.used
+        self.emitted_bytes += self.out.used - held
         if queued > self.queue_bytes_max:
             raise StreamBroken("too many writes are queued behind a slow shard")
-        data = moved_to_bytes(self.out.data, self.out.used)
-        self.out.used = 0
-        if self.out.size > KEEP_BYTES:
+        data = moved_to_bytes(self.out.data, self.out.used - held)
+        if unlikely(held) and data:
+            memmove(self.out.data, self.out.data + self.bridge_start, held)
+        self.out.used, self.bridge_start = held, 0
+        if self.out.size > KEEP_BYTES and not held:
             buffer_free(&self.out)
         return data
+
+    cdef int _set_gap(self, Queue queue, bint has_gap, int64_t stamp) except -1:
+        if has_gap == queue.has_gap:
+            return 0
+        if has_gap and not self.gaps:
+            self.bridges += 1
+            self._begin_bridge(stamp)
+        queue.has_gap = has_gap
+        self.gaps += 1 if has_gap else -1
+        if not self.gaps:
+            self._end_bridge()
+        return 0
+
+    cdef int _begin_bridge(self, int64_t stamp) except -1:
+        self.bridge_start, self.bridge_stamp = self.out.used, stamp
+        self.bridge_cursors = self.cursors() if self.keeps_cursors else None
+        return 0
+
+    cdef int _end_bridge(self) except -1:
+        """Turn the held output into one transaction. O(its bytes)"""
+        if self.out.used == self.bridge_start:
+            return 0
+        cdef bytes held = moved_to_bytes(
+            self.out.data + self.bridge_start, self.out.used - self.bridge_start)
+        cdef const char *command = held
+        cdef const char *end = command + len(held)
+        cdef size_t n
+        self.out.used = self.bridge_start
+        buffer_append(&self.out, MULTI, MULTI_BYTES)
+        while command < end:
+            n = command_length(command)
+            if strncmp(command, MULTI, MULTI_BYTES) and strncmp(command, EXEC, EXEC_BYTES):
+                buffer_append_moved(&self.out, command, n)
+            command += n
+        buffer_append(&self.out, EXEC, EXEC_BYTES)
+        return 0
+
+    cdef size_t _hold_bridge(self, int64_t split_at) except? 0:
+        """Return how many bytes at the end of the output have to wait for the gaps to end."""
+        cdef size_t held = self.out.used - self.bridge_start
+        if self.merged >= split_at != INT64_MAX or exceeds(held, BRIDGE_BYTES_MAX):
+            self._end_bridge()
+            self._begin_bridge(self.bridge_stamp)
+            return 0
+        if held:
+            self.merged = min(self.merged, self.bridge_stamp - 1)
+        return held
 
     cdef bint _are_locks_held(self) except -1:
         """Contract 5."""
@@ -385,7 +453,7 @@ cdef class Merger:
                 continue
             second = min(second, limit, INT64_MAX - 1)
             while first.stamp() <= second and likely(not is_part(first.head())):
-                self._emit_plain(first.head())
+                self._emit_plain(first)
                 first.pop()
                 if unlikely(self.out.used >= self.out_bytes_max):
                     break
@@ -417,7 +485,7 @@ cdef class Merger:
         cdef const Frame *frame = queue.head()
         cdef PendingCommit transaction = self._transaction_at(frame)
         if not is_part(frame):
-            self._emit_plain(frame)
+            self._emit_plain(queue)
         elif transaction is not None and transaction.missing:
             if not ((self.defers or transaction.is_deferred) and self._are_locks_held()):
                 self.blocked_on = frame.transaction
@@ -458,11 +526,14 @@ cdef class Merger:
             self.finished.discard(number)
         return 0
 
-    cdef inline void _emit_plain(self, const Frame *frame) noexcept:
+    cdef inline int _emit_plain(self, Queue queue) except -1:
+        cdef const Frame *frame = queue.head()
         cdef const char *data = <const char *>(frame + 1)
         cdef size_t head = 0
         if unlikely(frame.length == 0):
-            return
+            if frame.database in (GAP_BEGINS, GAP_ENDS):
+                self._set_gap(queue, frame.database == GAP_BEGINS, frame.stamp)
+            return 0
         if unlikely(<int64_t>frame.database != self.database):
             if is_multi(data, frame.length):
                 head = MULTI_BYTES      # Redis 7.2 puts SELECT after MULTI
@@ -470,12 +541,13 @@ cdef class Merger:
             self._select(frame.database)
         buffer_append_moved(&self.out, data + head, frame.length - head)
         self.database = frame.last_database
+        return 0
 
     cdef int _emit_transaction(self, list parts) except -1:
         cdef size_t start = self.out.used, n
         cdef bint more = True
         cdef Part part
-        buffer_append(&self.out, b"*1\r\n$5\r\nMULTI\r\n", MULTI_BYTES)
+        buffer_append(&self.out, MULTI, MULTI_BYTES)
         self.commands = 0
         while more:
             for part in parts:
@@ -491,7 +563,7 @@ cdef class Merger:
                     part.at += n
                     more = True
         if self.commands > 1:
-            buffer_append(&self.out, b"*1\r\n$4\r\nEXEC\r\n", EXEC_BYTES)
+            buffer_append(&self.out, EXEC, EXEC_BYTES)
         else:
             self.out.used -= MULTI_BYTES
             memmove(self.out.data + start, self.out.data + start + <size_t>MULTI_BYTES,
@@ -589,6 +661,8 @@ cdef class Merger:
         cdef size_t at
         cdef int64_t stamp
         queued = dict.fromkeys(self.transactions, 0)
+        assert self.gaps == sum([queue.has_gap for queue in self.queues])
+        assert self.gaps or self.out.used == 0
         for queue in self.queues:
             queue.ring.check()
             assert queue.start <= queue.end <= queue.frames.used

@@ -44,7 +44,7 @@ class Stream:
     ) -> None:
         self._directory = boot.directory
         self._table = table
-        self._rounds = boot.rounds
+        self._rounds, self._health = boot.rounds, boot.health
         self._shards = len(boot.topology.shards)
         self._loop = loop
         self._emit = emit
@@ -154,7 +154,7 @@ class Stream:
 
     def _configure(self, collector: Collector) -> None:
         collector.is_urgent, collector.outlasts_shards = self._is_urgent, self._outlasts_shards
-        collector.on_poll = self._on_poll
+        collector.on_poll, collector.is_watched = self._on_poll, self._health.has_sentinels
         collector.keep_rings(self._merged if self._is_urgent else None)
 
     def _merged(self, data: bytes) -> None:
@@ -175,19 +175,20 @@ class Stream:
         if from_boot:  # the shards have no connection that could close
             await self._ask({"op": "stream-switch", "on": False})
 
-    def after_drain(self, callback: Callable[[], None]) -> None:
+    def after_drain(self, callback: Callable[[], None], *, is_cut: bool = False) -> None:
         """Call `callback` once all of the shards' writes so far are in the replication stream.
 
-        It is also called if the stream stops, or is not running.
+        It is also called if the stream stops, or is not running. Pass `is_cut` while all shards are
+        paused for a snapshot.
         """
         if self.collector is None:
             callback()
         else:
-            self.collector.after_drain(callback)
+            self.collector.after_drain(callback, is_cut)
 
-    async def drain(self) -> None:
+    async def drain(self, *, is_cut: bool = False) -> None:
         drained = asyncio.Event()
-        self.after_drain(drained.set)
+        self.after_drain(drained.set, is_cut=is_cut)
         await drained.wait()
 
     def poll(self) -> None:
@@ -310,7 +311,7 @@ class Stream:
     async def _at_cut(self, on_cut: OnCut, record: bool) -> tuple[str, int, int]:
         if record and not self.running:
             await self.start()
-        await self.drain()
+        await self.drain(is_cut=True)
         if self.has_gap or (record and not self.running):
             raise SyncError("the replication stream has stopped")
         self.reselect()

@@ -835,8 +835,8 @@ OWN: Final = (
     #: With several shards, also [merge their snapshots](persistence.md#dumprdb) into `dbfilename`.
     Directive("rdb-merged-copy", Bool(), "yes", SHARED),
     #: ## Replication
-    #: When a shard of a replicated server crashes without an AOF: `stop` serving, or `continue`
-    #: without its keys.
+    #: When a shard crashes without an AOF, `stop` reloads the whole snapshot, or makes a replicated
+    #: server refuse commands. With `continue`, only that shard returns to the snapshot.
     Directive("shard-loss-policy", Choice(("stop", "continue")), "stop", SHARED),
     #: A port that always reaches the current primary; 0 means none.
     Directive("primary-port", PORT, "0", IMMUTABLE),

@@ -49,6 +49,7 @@ from router.control.group.membership.stepping_aside import step_aside
 from router.control.group.shared_config.applier import Applier
 from router.control.group.shared_config.sharing import Sharing
 from router.control.health.monitor import HealthMonitor
+from router.control.lifecycle.crash_restart import CrashRestart
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
@@ -78,7 +79,7 @@ from router.control.stats.memory_monitor import MemoryMonitor
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.fanout import Fanout
-from router.control.supervisor.plan import Plan
+from router.control.supervisor.plan import Plan, new_run_id
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
 from router.control.topology.resizing.resizer import Resizer
@@ -146,7 +147,7 @@ class Assembly(Components):
             page=SharedPage(workers, shards),
             notes=Notes(ROOM_FOR_WORKERS + ROOM_FOR_SHARDS),
             hash_seed=os.urandom(16),
-            run_id=os.urandom(20).hex(),
+            run_id=new_run_id(),
             slots=startup.slots,
             workers=workers,
             shards=shards,
@@ -200,7 +201,10 @@ class Assembly(Components):
         self.saver, self.recovery, self.rewriter = saver, recovery, rewriter
         self.moving_in = MovingIn(config)
         losses = self.losses = DataLoss(
-            config, supervisor, refusals, replication, rewriter.has_all_writes
+            *(config, supervisor, refusals, replication, rewriter.has_all_writes),
+            CrashRestart(supervisor, rewriter, refusals).begin,
+            lambda: 0.0 if rewriter.is_on and rewriter.has_base else saver.snapshot_time,
+            rewriter.respawns.abandoned,
         )
         self.audit = AofAudit(config, plan, rewriter, losses.data_lost, losses.aof_reloaded)
         self.resync = SyncTarget(
@@ -401,6 +405,7 @@ class Assembly(Components):
         self.audit.process_ready(child)
         if child.role is Role.SHARD:
             self.rewriter.respawns.shard_ready(child.index)
+            self.losses.shard_ready()
         self.replication.process_ready(child)
 
     def _process_exited(self, child: Child, planned: bool) -> None:

@@ -67,6 +67,7 @@ from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
 from sessions.net.fused_loop import FusedLoop, Unsupported
+from sessions.net.held import SENTINEL_CHANNEL
 from sessions.net.spinning import AUTOMATIC, Spinning, working_seconds
 from sessions.stats.slowlog import Monitor
 from shards.memory.heap import trim_memory
@@ -586,6 +587,8 @@ class Worker(Host):
         now = time.monotonic()
         self.dispatcher.refuse_busy_reads()
         self.connections.sweep()
+        if self.dispatcher.subscriptions.has_channel(SENTINEL_CHANNEL):
+            self.boot.health.note_sentinel()
         busy |= self.connections.memory.is_watching
         trim_links()
         if self.connections.balancer is not None:

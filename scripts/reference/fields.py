@@ -151,6 +151,10 @@ ALWAYS = {
         "disk_skipped_aof_bytes": "The size of the `skipped-aof-*` folders in `dir`.",
         "derived_config": "The directives whose value the server has chosen, each with the "
         "requested value, URL-encoded.",
+        "data_losses": "How many shard crashes have lost acknowledged writes since the start.",
+        "last_data_loss_time": "The Unix time of the last one, or 0.",
+        "last_data_loss_since": "The Unix time from which it lost writes: that of the last "
+        "snapshot, or else of the start. It is 0 with the AOF.",
         "client_pause_seconds": "The time left of a `CLIENT PAUSE`.",
         "maxclients_ceiling": "The highest `maxclients` that the open file limit allows.",
         "requirepass_overridden": "1 if the default user needs no password despite `requirepass`.",

@@ -59,6 +59,7 @@ cdef uint8_t PLACE_HOST = Place.HOST.value
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint32_t FLAG_NO_AUTH = F.NO_AUTH
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_DATA = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
@@ -262,7 +263,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             session.reply_here(b"+OK\r\n", 5)
         elif spec.place == PLACE_SESSION and unlikely(awaits_changes(session, spec)):
             break
-        elif spec.place == PLACE_SESSION and not awaits_redirects(session, spec):
+        elif spec.place == PLACE_SESSION and not awaits_pushes(session, spec):
             dispatcher.finish(session)
             if unlikely(session.state & STATE_CLOSING):
                 break       # a command in front of this one was its last
@@ -405,8 +406,14 @@ cdef inline bint gets_invalidations(Session session) except -1:
     return trackers is not None and (session.tracking or session.id in trackers.targets)
 
 
-cdef bint awaits_redirects(Session session, const CommandSpec *spec) except -1:
-    """Whether the reply must tell if invalidations in flight have reached the REDIRECT target."""
+cdef bint awaits_pushes(Session session, const CommandSpec *spec) except -1:
+    """Whether a command of the session's own must wait for the pushes in flight.
+
+    RESET, QUIT, HELLO and AUTH can end or change what a subscriber receives. CLIENT TRACKINGINFO
+    tells if invalidations have reached the REDIRECT target.
+    """
+    if unlikely(session.attention & ATTENTION_SUBSCRIBED) and spec.flags & FLAG_NO_AUTH:
+        return True
     return (session.tracker is not None and session.tracker.redirect != 0
             and session.rules.table.table.by_id[spec.id].name == "CLIENT|TRACKINGINFO")
 

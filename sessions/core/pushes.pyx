@@ -90,6 +90,8 @@ cdef class ClientPushes(ClientOutput):
         self.waits_for_keys = True
         self.arrived_ns = 0
         self.release_pushes()
+        if self.input.buffer.used:
+            self.mark_dirty()       # its driver may have stopped reading
 
     cdef int _release_pushes(self) except -1:
         """Send the messages that were held back for the current reply."""

@@ -4,7 +4,7 @@ import logging
 from collections import deque
 
 from actors.system.redaction import redacted
-from protocol.commands import Place
+from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
 from protocol.version import REPORTED
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -51,6 +51,7 @@ cdef bytes EXEC_REFUSED = b"EXECABORT Transaction discarded because of: %b"
 cdef tuple REDIRECTIONS = (b"MOVED ", b"ASK ", b"CROSSSLOT ", b"CLUSTERDOWN ", b"TRYAGAIN ")
 
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 
 logger = logging.getLogger("shardis")
 
@@ -113,16 +114,23 @@ cdef inline size_t argument_end(Session session) noexcept:
     return min(input_size(&session.input), progress.validated + <size_t>progress.bulk_left)
 
 
+cdef inline bint is_blocked(Session session) noexcept:
+    """Whether it waits for keys or replicas, or is paused in front of a command that could."""
+    return session.blocked or session.waits_for_keys or (
+        session.state & STATE_PAUSED and session.last_command >= 0
+        and session.rules.table.specs[session.last_command].flags & FLAG_BLOCKING)
+
+
 cdef inline bint exceeds_query_limit(Session session, size_t end) except -1:
     """Whether the input up to offset `end` exceeds client-query-buffer-limit.
 
-    Only the argument being read counts, and since Redis 7.4 the queue of a MULTI.
-    WAITING_INPUT_BYTES_MAX limits a waiting client.
+    Only the argument being read counts, and since Redis 7.4 the queue of a MULTI. All the input
+    of a blocked client counts. WAITING_INPUT_BYTES_MAX limits any other client that waits.
     """
     cdef size_t queued = session.waiting.raw.used if session.attention & ATTENTION_MULTI else 0
     return (
         unlikely(end + queued > session.dispatcher.query_buffer_max)
-        and session.state == 0 and session.pinned < 0
+        and (session.state == 0 or is_blocked(session)) and session.pinned < 0
         and (end - session.input.progress.taken + (queued if session.id and REPORTED.has_74 else 0)
              > session.dispatcher.query_buffer_max)
     )
@@ -271,10 +279,10 @@ cdef class Session(ClientPushes):
     cdef bint reads_on(self) noexcept:
         """Whether to keep reading: not after EOF, nor too far ahead of a waiting session.
 
-        A blocked client's EOF must be seen even while memory is short, or it takes an element.
+        A blocked client's EOF must be seen, behind any amount of input, or it takes an element.
         """
         return not self.input_ended and not (
-            self.state & STATE_WAITS and not self.state & STATE_UNREAD
+            self.state & STATE_WAITS and not self.state & STATE_UNREAD and not is_blocked(self)
             and input_size(&self.input) > <size_t>(
                 <int>SHORT_INPUT_BYTES_MAX
                 if (is_short(self.rules) and not self.state & STATE_BLOCKED)

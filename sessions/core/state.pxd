@@ -143,6 +143,8 @@ cdef class ClientState:
     cdef bint hosts_script                  # the host runs the next script
     cdef public bint gathers_scripts        # it does so to batch it with those that follow
     cdef bint sent_bulk                     # since the ring was last empty
+    cdef int64_t write_place                # see router/worker/dispatch/stream_order
+    cdef bint spans_shards                  # it has pipelined behind a write to another shard
     cdef int32_t publisher                  # the shard that may have its messages in flight
     # output
     cdef Output output

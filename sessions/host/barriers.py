@@ -38,6 +38,8 @@ logger = logging.getLogger("shardis")
 SYNCS = frozenset({"SYNC", "PSYNC"})
 """The router accepts these commands by replying with the path of the replicator's socket."""
 
+ORDER_POLL_SECONDS = 0.001
+
 NOT_INSIDE = b"-ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client\r\n"
 
 T = TypeVar("T")
@@ -234,6 +236,10 @@ class Barriers:
                 reply = session.run_inside(command.id, args)
             elif command.name == "CLIENT|TRACKING":
                 reply = await self.track(session, command, args)
+            elif command.place is Place.SESSION:
+                await self._receive_messages()
+                session.release_pushes()
+                reply = session.run_inside(command.id, args)
             elif command.name in REPLICAS_AT:
                 asked_at = self.loop.time()
                 request = self.ask_router(session, args)
@@ -266,6 +272,13 @@ class Barriers:
             return
         session.complete_barrier(reply)
         self.schedule_flush()
+
+    async def _receive_messages(self) -> None:
+        """Wait until the pub/sub messages that have reached this process are delivered."""
+        subscriptions, now_ns = self.dispatcher.subscriptions, time.monotonic_ns()
+        assert subscriptions is not None
+        while subscriptions.awaits_order(now_ns):  # noqa: ASYNC110
+            await asyncio.sleep(ORDER_POLL_SECONDS)
 
     def resubmit(self, session: Session, args: list[bytes]) -> None:
         """Put an unexecuted command back in the session's input, to be checked and routed again."""

@@ -22,7 +22,6 @@ from sessions.net import tls_context
 from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer, Take
 from sessions.net.client_memory import ClientMemory
-from sessions.net.hangups import end_unread_hangups
 from sessions.net.reactor import Reactor
 from sessions.net.tls_acceptor import TlsAcceptor
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -146,7 +145,6 @@ class Connections:
             self._load_tls()
         self.dispatcher.trim_idle()
         self.admission.evict_from_reserve(self.dispatcher.sessions)
-        end_unread_hangups(self.dispatcher.sessions)
         self.memory.check(now)
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()

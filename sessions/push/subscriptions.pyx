@@ -248,6 +248,13 @@ cdef class Subscriptions:
             queue_change(self, change)
         return consumed
 
+    def has_channel(self, bytes name not None):
+        return name in self.by_kind[<int>TO_CHANNEL]
+
+    def awaits_order(self, int64_t published_ns):
+        """Whether a message from before this monotonic time waits for its turn. O(waiting)"""
+        return any([waiter[0] <= published_ns for waiter in self.order.waiting])
+
     def has_queued(self, Session session not None):
         return session in self.subscribers.queued
 

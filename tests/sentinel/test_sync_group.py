@@ -183,8 +183,7 @@ def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
     increment(group, second, 2)
 
 
-def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fleet):
-    """The primary keeps accepting writes while its old replicas are upgraded one by one."""
+def test_a_listed_redis_replica_confirms_no_write(fleet):
     first = free_ports(4)
     ports = range(first, first + 3)
     member = *SERVER, *ON, "sentinel-group main", f"sentinel-addresses 127.0.0.1:{first + 3}"
@@ -195,17 +194,18 @@ def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fl
         process.port = port
         return process
 
-    # Redis stands in for shardis 0.3.0. Neither sends `REPLCONF capa sync` or has `member_id` in
-    # INFO.
     olds = [start("redis", port, f"replicaof 127.0.0.1 {first}") for port in ports[1:]]
     primary = start("shardis", first, *member)
     start("ours", first + 3, f"sentinel monitor main 127.0.0.1 {first} 1")
     fleet.until(lambda: info(primary)["sentinel_state"] == "asking")
     await_reason(fleet, primary, "is an older version")
     assert primary.ask("REPLICAOF NO ONE") == "OK"
-    increment(fleet, primary, 1)
+    fleet.until(lambda: all(info(one)["master_link_status"] == "up" for one in olds))
+    assert primary.ask("WAIT 2 0") == "2"
+    assert primary.ask("INCR n").startswith("NOREPLICAS")
+    assert info(primary, "clients")["sync_replicas"] == "0"
 
-    for count, old in enumerate(olds, 2):
+    for count, old in enumerate(olds, 1):
         old.crash()
         new = start("shardis", old.port, *member)
         increment(fleet, primary, count)

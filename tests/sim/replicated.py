@@ -91,10 +91,11 @@ class ReplicatorProcess(Replicator, WorkerProcess):
 
 class SimSupervisor:
     ask, notify = Supervisor.ask, Supervisor.notify
-    stopping = is_loading = False
+    stopping = is_loading = is_reloading = False
 
     def __init__(self, directory: str) -> None:
         self.plan = SimpleNamespace(directory=SimpleNamespace(path=directory), snapshots={})
+        self.plan.nodes, self.plan.slots = [], [(0, 0, shard) for shard in range(CALM.shards)]
         self.relinker = SimpleNamespace(repair_directory=lambda: True)
         self.settlement = SimpleNamespace(over=partial(asyncio.sleep, 0))
         self.health_changed = asyncio.Event()
@@ -137,6 +138,7 @@ class Server(World):
         self.recordings: dict[int, Recording] = {}
         self.loop = self.new_loop()
         self.has_aof = False
+        self.restarts: list[str] = []  # why all processes should have been restarted
         self.snapshot_chunks = 0  # chunks of padding to add to each snapshot
         self.supervisor: Any = SimSupervisor(self.sockets.name)
         self.supervisor.plan.page = SimpleNamespace(shard=self.published)
@@ -146,7 +148,8 @@ class Server(World):
             self.config, self.supervisor, self.refusals, pause, lambda is_replica: None
         )
         self.losses = DataLoss(
-            self.config, self.supervisor, self.refusals, self.replication, lambda: self.has_aof
+            *(self.config, self.supervisor, self.refusals, self.replication),
+            *(lambda: self.has_aof, self.restarts.append, float, ()),
         )
         self.failover, self.elections, self.member = Failover(self.replication), None, None
         self.blocks = AdminBlocks(self.supervisor, pause, self.replication.status, int, bool)
@@ -222,6 +225,7 @@ class Server(World):
         child = SimpleNamespace(
             role=role, index=index, name=f"process {index}", epoch=1, restarts=0
         )
+        child.exits_since_ready = 1
         child.state, child.ready, child.joined, child.is_stuck = "up", True, True, False
         child.health, child.link = "up", Requests(self.loop, loop, answer)
         return child

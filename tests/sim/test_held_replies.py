@@ -386,18 +386,6 @@ def test_writes_continue_whichever_replica_stalls(server, replica):
         server.run_until(lambda count=count: all(one.data[A] == count for one in both))
 
 
-def test_an_old_replica_stops_counting_as_soon_as_the_group_is_upgraded(server):
-    server.health.set_old_members(True)
-    old = ModelReplica().follow(server)
-    old.acknowledge_often()
-    server.await_service()
-    writer = server.held_write(old)
-    server.health.set_old_members(False)
-    old.transport.resume_reading()
-    server.run_until(lambda: writer.unknown or writer.replies)
-    assert writer.replies == []
-
-
 def test_a_replica_gives_up_its_history_if_an_acknowledged_round_is_refused(seed, tmp_path):
     position = Position("a" * 40, 0, 0)
     with Synchronous(seed, tmp_path, {}, position, replicaof=f"peer {PORT}") as server:

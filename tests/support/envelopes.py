@@ -33,7 +33,7 @@ INVALID_ALL = 2
 COUNTER_START = 2**32 - 3  # the IDs of large payloads start here, and soon wrap around
 
 REQUEST_HEADER = struct.Struct("=B3xII12x")  # kind, epoch, runs
-RUN = struct.Struct("=IIIIIQIHHBB2x5x")
+RUN = struct.Struct("=IIIIIQIHHBB2x6x")
 TRANSACTION = struct.Struct("=QQq")  # id, number, time
 COMMAND = struct.Struct("=IIIHH")
 REPLY_HEADER = struct.Struct("=BxHIIQ")  # kind, messages answered, epoch, parts, durable

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from router.control.clients.client_pause import ClientPause
     from router.control.health.monitor import HealthMonitor
     from router.control.lifecycle.endpoint import Endpoint
+    from router.control.replication.data_loss import DataLoss
 
 
 def health(
@@ -28,10 +29,14 @@ def health(
     pause: ClientPause,
     endpoint: Endpoint,
     health_monitor: HealthMonitor,
+    losses: DataLoss,
 ) -> Fields:
     paused = max(math.ceil(pause.until - pause.clock()), 0) if pause.mode else 0
     fields: Fields = [
         *figures.disk,
+        ("data_losses", losses.count),
+        ("last_data_loss_time", int(losses.last_time)),
+        ("last_data_loss_since", int(losses.last_since)),
         ("client_pause_seconds", paused),
         (
             "requirepass_overridden",

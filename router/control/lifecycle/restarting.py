@@ -181,6 +181,8 @@ class Restarts:
                         await self._sync(shard)
                     else:
                         snapshot, unsaved = await save_for_successor(self._saver, shard)
+                        if self._supervisor.is_reloading:
+                            raise RestartError("a shard has crashed meanwhile")
                         self._supervisor.plan.snapshots[shard.index] = str(snapshot)
                     replaced = asyncio.ensure_future(
                         self._supervisor.replace(shard, self._end_seconds)

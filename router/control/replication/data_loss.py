@@ -1,11 +1,13 @@
-"""Marks the dataset as damaged after a loss of data, and clears the mark once it is resolved.
+"""Decides what the server does when a shard has lost writes, so that nobody sees a partial loss.
 
-A damaged server stops serving its data, so that the loss does not spread through replication.
+A server that uses replication becomes *damaged*: it stops serving its data, so that the loss does
+not spread to its replicas. Any other server restarts all its shards from disk, as Redis would.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Container
 from dataclasses import dataclass
 
 from router.common.log import logger
@@ -18,13 +20,22 @@ from router.control.supervisor.supervisor import Supervisor
 
 @dataclass(eq=False, repr=False)
 class DataLoss:
-    """Applies `shard-loss-policy`, so that a data loss does not spread to other servers."""
+    """Applies `shard-loss-policy`, and counts the losses for INFO."""
 
     _config: Config
     _supervisor: Supervisor
     _refusals: Refusals
     _replication: Replication
     _has_complete_aof: Callable[[], bool]  # whether a crashed shard will get all its data back
+    _restart_all: Callable[[str], None]  # takes the reason
+    _saved_until: Callable[[], float]  # the Unix time of the data on disk, or 0 if it is unknown
+    _abandoned: Container[int]  # the shards whose keys an operator has given up
+
+    def __post_init__(self) -> None:
+        self.count = 0
+        self.last_time = self.last_since = 0.0  # Unix times: the loss, and its first lost write
+        self._is_counted = False  # further reports are about the same crash
+        self._doubted: dict[int, str] = {}  # why a shard that is down may load only part of its AOF
 
     def process_exited(self, child: Child, planned: bool) -> None:
         supervisor, damage = self._supervisor, self._replication.damage
@@ -33,27 +44,47 @@ class DataLoss:
             return
         if self._has_complete_aof() or child.index in supervisor.plan.snapshots:
             return
+        if all(owner != child.index for *_, owner in supervisor.plan.slots):
+            return
+        if child.exits_since_ready > 1 and not self._replication.is_replicated:
+            return  # this process has served nobody
         if damage.awaited or not damage.reason:
             self.data_lost(f"{child.name} crashed without a complete AOF")
 
-    def data_lost(self, reason: str, awaited: int | None = None) -> None:
-        """Handle a loss of data, by refusing data commands if `shard-loss-policy` is stop.
+    def shard_ready(self) -> None:
+        self._is_counted = False
 
-        A server that does not use replication keeps serving in any case. If restoring one shard's
-        AOF files would undo the loss, pass that shard's index as `awaited`.
+    def data_lost(self, reason: str, awaited: int | None = None) -> None:
+        """Handle a loss of data as `shard-loss-policy` says.
+
+        If restoring one shard's AOF files would undo the loss, pass that shard's index as
+        `awaited`.
         """
-        self._replication.note_loss()
-        if self._replication.is_replicated and self._config["shard-loss-policy"] == "stop":
-            self._replication.damage.set(reason, awaited)
-            self._replication.damage.log()
-            self._replication.update_refusals()
+        supervisor, replication = self._supervisor, self._replication
+        if supervisor.is_reloading:
+            return
+        self._count()
+        replication.note_loss()
+        if self._config["shard-loss-policy"] != "stop":
+            return
+        if replication.is_replicated or replication.damaged:
+            self._damage(reason, awaited)
+        elif supervisor.plan.nodes or supervisor.stopping:
+            pass  # each shard with a port is a node, and fails by itself
+        elif awaited is None or len(supervisor.shards) == 1:
+            self._restart_all(reason)
+        else:  # no start can make altered files fit the others, but someone may put them back
+            self._doubted[awaited] = reason
 
     def aof_reloaded(self, shard: int, is_complete: bool) -> None:
-        """Resume serving after a data loss, if `shard` has now recovered the data from its AOF.
+        """Resume or stop serving, depending on whether `shard` has recovered all its data.
 
-        Call this when the shard has reloaded its AOF. `is_complete` says whether the AOF had all
-        its data, for example because an operator put deleted files back.
+        Call this when the shard has reloaded an AOF that was reported as lost. `is_complete` is
+        true if an operator has put deleted files back, for example.
         """
+        reason = self._doubted.pop(shard, "")
+        if reason and not is_complete and shard not in self._abandoned:
+            self._damage(reason, None)
         awaited = self._replication.damage.awaited
         if not is_complete or self._replication.primary is not None:
             awaited.clear()  # the damage stays; a replica needs a full sync in any case
@@ -61,6 +92,17 @@ class DataLoss:
             logger.warning("The AOF is complete again: the dataset is no longer damaged")
             self._clear()
         awaited.discard(shard)
+
+    def _count(self) -> None:
+        if not self._is_counted:
+            self._is_counted = True
+            self.count += 1
+            self.last_time, self.last_since = time.time(), self._saved_until()
+
+    def _damage(self, reason: str, awaited: int | None) -> None:
+        self._replication.damage.set(reason, awaited)
+        self._replication.damage.log()
+        self._replication.update_refusals()
 
     def data_replaced(self) -> None:
         self._replication.is_blank = False

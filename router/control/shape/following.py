@@ -40,7 +40,7 @@ class Following:
     _regrouping: Regrouping
 
     def __post_init__(self) -> None:
-        self._queries = Queries(self._config, "", _numeric)
+        self._queries = Queries(self._config, str, _numeric)
         # The replication link's local address, if that link's primary rejected REPLCONF shape.
         self._refused_on = ""
         self._failed_groups: KeyGroups | None = None

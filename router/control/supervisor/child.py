@@ -39,7 +39,7 @@ class Child:
     health: str = "up"  # while ready: "up", "busy" or "stuck" (see watchdog.py)
     pid: int = 0  # 0 if no process is running
     restarts: int = 0  # restarts after a crash
-    retires: bool = False  # stopping for a planned restart, which is not a crash
+    retires: bool = False  # the router is replacing it, so its exit is not a crash
     failures: int = 0  # consecutive crashes within STABLE_SECONDS of starting
     exits_since_ready: int = 0
     started: float = 0.0

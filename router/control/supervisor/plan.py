@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,6 +23,10 @@ from router.common.directory import PrivateDirectory
 from router.control.supervisor.child import Child
 
 
+def new_run_id() -> str:
+    return os.urandom(20).hex()
+
+
 @dataclass(slots=True)
 class Plan:
     """The process counts, shared state and callbacks that the supervisor starts children with."""
@@ -30,7 +35,7 @@ class Plan:
     page: SharedPage
     notes: Notes  # a status note per process in shared memory: workers first, then shards
     hash_seed: bytes
-    run_id: str
+    run_id: str  # changes when a crash restarts all processes
     slots: list[tuple[int, int, int]]
     workers: int  # this and the counts below are the values at startup
     shards: int

@@ -105,6 +105,10 @@ class Supervisor:
         self._beginning = set(self.everyone)
         self._at_once = False
         self.had_long_load = self._is_loading = False
+        self.is_reloading = False  # see router/control/lifecycle/crash_restart.py
+        self.may_start = {role: asyncio.Event() for role in Role}  # cleared to delay restarts
+        for gate in self.may_start.values():
+            gate.set()
 
     # Startup and shutdown
 
@@ -161,12 +165,12 @@ class Supervisor:
 
     @property
     def is_loading(self) -> bool:
-        """Whether the initial load is still in progress, so that workers reply with LOADING errors.
+        """Whether the whole dataset is being loaded, so that workers reply with LOADING errors.
 
         After a slow load, this stays true until `start` returns. Otherwise a worker forked later
         could answer PONG while an earlier one still refuses commands.
         """
-        return self._has_loading_shards or self._is_loading
+        return self._has_loading_shards or self._is_loading or self.is_reloading
 
     async def _load(self, end_load: Callable[[], Awaitable[None]] | None) -> None:
         """Wait until all shards have loaded their data. Raises StartError as soon as one exits.
@@ -217,9 +221,13 @@ class Supervisor:
         for child in self.everyone:
             child.loading = child.unloadable = False
             child.changed.clear()
+        self.forget_transactions()
+        self.topology_version += 1
+
+    def forget_transactions(self) -> None:
+        """Let the shards' files decide all outcomes, as at startup. No child may be running."""
         self.settlement.forget()
         self.plan.on_doubt()
-        self.topology_version += 1
 
     def end_scripts(self) -> bool:
         """At shutdown, kill the processes that run a busy script. Return whether there were any."""
@@ -575,7 +583,7 @@ class Supervisor:
             lambda message: self._requested(child, epoch, message),
             lambda: self._link_closed(child, epoch),
         )
-        if self.stopping:
+        if self.stopping or (child.joined and not self.may_start[child.role].is_set()):
             link.close()
             for end in (child_end, ours, theirs):
                 end.close()
@@ -704,7 +712,8 @@ class Supervisor:
         retired, child.retires = child.retires, False
         how = f"killed by signal {-code}" if code is not None and code < 0 else f"exit code {code}"
         if retired:
-            logger.info("%s exited for a planned restart (pid %d)", child.name, pid)
+            cause = "to reload the data" if self.is_reloading else "for a planned restart"
+            logger.info("%s exited %s (pid %d)", child.name, cause, pid)
         elif code == 0 and not (child.has_successor and child.joined):
             logger.info("%s exited (pid %d): no longer needed", child.name, pid)
         # A shard that fails the initial load has already logged the reason.
@@ -744,6 +753,9 @@ class Supervisor:
         if child.role is Role.SHARD:
             await DATA_DISK.drain()  # the shard must not load files that are being replaced
         while not self.stopping and child.has_successor and child.process is None:
+            if not self.may_start[child.role].is_set():
+                await self.may_start[child.role].wait()
+                continue
             try:
                 await self._fork(child)
             except OSError as error:  # temporarily out of memory or descriptors

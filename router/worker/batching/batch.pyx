@@ -422,7 +422,9 @@ def commit(Batch batch, list members, list outcome):
     if batch.dispatcher.feed.on:
         record_for_monitor(batch.members, len(batch.replies), lines)
     if raw:
+        # A subscription has no position, so one that follows the reply could overtake the commit.
         batch.may_answer = (batch.is_released and not batch.caller.client
+                            and not batch.dispatcher.coordinator.orders_events
                             and all_have_keys(headers) and not tracking_tags(members))
         yield
         batch.outcome()

@@ -34,6 +34,7 @@ cdef struct ShardState:
     bint up
     bint has_slots              # otherwise it is being added or removed
     bint coupled                # the batch shares a client with another one, so they form one round
+    bint overtakable            # the batch has such a run: see stream_order.pxd
     bint leaves                 # the batch is part of the round being flushed
     bint stuck                  # it does not turn (router/control/supervisor/watchdog)
     bint due                    # its link has to be looked at: a wake-up came, or may have been eaten

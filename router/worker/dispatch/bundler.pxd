@@ -67,6 +67,8 @@ cdef class Bundler:
     cdef bint accepts(self, int32_t shard, bint is_pipelined) except -1
     # Whether a client may be blocked on a key among these RESP arguments.
     cdef bint may_wake(self, int32_t shard, const CommandHeader *header, const char *raw) noexcept
+    # The serial of the bundle that the next member would join.
+    cdef uint32_t next_serial(self) noexcept
     cdef int join(self, Member member, Session session, bint is_follower) except -1
     # Add a run of the newest member. The last `share_bytes` of `commands` are its shares.
     cdef void add(self, int32_t shard, const RunHeader *run, CommandQueue commands,

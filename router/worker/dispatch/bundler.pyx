@@ -181,10 +181,14 @@ cdef class Bundler:
             raw += length + 2
         return False
 
+    cdef uint32_t next_serial(self) noexcept:
+        return self.serial + (
+            exceeds(self.size, BYTES_MAX)
+            or observed(<size_t>len(self.members) >= self.members_max, MEMBERS_MAX))
+
     cdef int join(self, Member member, Session session, bint is_follower) except -1:
         cdef size_t missing
-        if (exceeds(self.size, BYTES_MAX)
-                or observed(<size_t>len(self.members) >= self.members_max, MEMBERS_MAX)):
+        if self.next_serial() != self.serial:
             self.seal()
         if unlikely(client_of(self, session) == NULL):
             missing = (session.slot + 1) * sizeof(Client) - self.clients.used

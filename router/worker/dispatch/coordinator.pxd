@@ -12,7 +12,8 @@ bulk link would arrive late.
 
 Contract
 1. A transaction reserves its place in the client's ring when it begins. Later commands need not
-   wait for it: they follow its lock requests on the same links.
+   wait for it, except for replicas (stream_order.pxd): they follow its lock requests on the same
+   links.
 2. It need not wait for the client's earlier runs either: even parked, they are queued on their
    keys. Pub/sub messages have no keys, so an EXEC that publishes does wait.
 3. All its lock requests leave in one round, and all shards admit rounds in the same order. It can

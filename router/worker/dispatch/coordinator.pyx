@@ -51,6 +51,7 @@ from router.worker.dispatch.split_request cimport (
     POLICY_SUMMARY, Participant, has_commands, is_merged,
 )
 from router.worker.dispatch.spreading cimport append_shares
+from router.worker.dispatch.stream_order cimport ALONE, ANYWHERE, bundle_place, would_overtake
 from router.worker.dispatch.stream_reads cimport add_stream_read, count_streams, list_streams
 from sessions.buffers.output cimport output_bytes, output_free
 from sessions.buffers.queue cimport add_command, split_command
@@ -386,11 +387,14 @@ cdef class Coordination(MergedRequest):
             if room == ROOM_LATER:
                 return WAIT
             locks = commits and room == ROOM_NONE
+        if unlikely(self.awaits_order(session, room)):
+            return WAIT
+        if not watches and locks and is_exec and (self.replicates_spreads() or self.is_contended()):
+            return HOLD
+        self.take_place(session, room)
         if watches:
             self.writes = True      # nothing may run before all shards have checked their watches
             session.end_watches()
-        elif locks and is_exec and (self.replicates_spreads() or self.is_contended()):
-            return HOLD
         self.open(session, raw, length)
         if room == ROOM_NOW and not coordinator.is_volatile():
             return self.join_bundle(session)
@@ -401,6 +405,21 @@ cdef class Coordination(MergedRequest):
         if unlikely(self.is_planned and self.plan.stops or self.policy == POLICY_SUMMARY):
             await_replies(session)
         return TAKEN
+
+    cdef inline int64_t place(self, int room) noexcept:
+        """See stream_order.pxd."""
+        return bundle_place(self.coordinator.bundler.next_serial()) if room == ROOM_NOW else ALONE
+
+    cdef inline bint awaits_order(self, Session session, int room) noexcept:
+        """Stop the client if this write could pass an earlier one in the replication stream."""
+        if self.writes and self.coordinator.replicated and would_overtake(session, self.place(room)):
+            await_replies(session)
+            return True
+        return False
+
+    cdef inline void take_place(self, Session session, int room) noexcept:
+        if self.writes and self.coordinator.replicated:
+            session.write_place = self.place(room)
 
     cdef inline uint8_t unbundled_path(self, bint locks) noexcept:
         if locks:
@@ -905,6 +924,7 @@ cdef Coordination admit(Coordinator coordinator, Session session, uint8_t policy
     cdef Coordination transaction
     if ring_is_empty(&session.ring):
         session.sent_bulk = False
+        session.write_place = ANYWHERE
     elif coordinator.batches.strict_order or session.sent_bulk or publishes:
         await_replies(session)
         return None
@@ -1194,6 +1214,9 @@ cdef class Coordinator(Labeler):
         cdef int room = transaction.find_room(session, raw, length)
         if room != ROOM_NOW:
             return WAIT if room == ROOM_LATER else HOLD
+        if unlikely(transaction.awaits_order(session, room)):
+            return WAIT
+        transaction.take_place(session, room)
         transaction.open(session, raw, length)
         return transaction.join_bundle(session)
 

@@ -16,6 +16,7 @@ from router.worker.dispatch.group_commit cimport group_answered, group_waits
 from router.worker.dispatch.shard_set cimport shard_after, shard_remove
 from router.worker.dispatch.slot_marks cimport begin_marks, end_marks
 from router.worker.dispatch.state cimport WorkerState
+from router.worker.dispatch.stream_order cimport some_have_gaps
 from sessions.core.session cimport STATE_BLOCKED, STATE_CLOSED, Session
 
 cdef enum:
@@ -140,6 +141,8 @@ cdef bint send_round(WorkerState worker, bint urgent) except -1:
     elif not leaves:
         return False
     cdef int64_t position = number_round(worker, group_leaves)
+    if unlikely(worker.coordinator.replicated):
+        worker.has_gaps = some_have_gaps(worker.coordinator.bundler)
     i = next_filled(worker, -1)
     while i >= 0:
         if worker.shards[i].leaves:
@@ -153,6 +156,10 @@ cdef bint send_batch(WorkerState worker, int32_t shard, int64_t position) except
     cdef ShardState *state = &worker.shards[shard]
     cdef Link link = worker.links[shard]
     (<RequestHeader *>state.batch.data).position = position
+    if unlikely(state.overtakable):
+        state.overtakable = False
+        worker.sequencer.progress[shard].overtakable = max(
+            position, worker.sequencer.progress[shard].overtakable)
     if unlikely(state.loans.count):
         link.send_lent(state.batch.data, state.batch.used, &state.loans)
     else:

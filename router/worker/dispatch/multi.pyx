@@ -288,6 +288,9 @@ cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spe
     while shard >= 0:
         absence = worker.own_absence(shard)
         if unlikely(absence is not None):
+            # A pipelining client may not check the reply, and Redis would have set the watch.
+            session.note_watched(LOST_WATCH)
+            session.watched_changed = True
             session._fail(spec.id, absence)
             return TAKEN
         last = shard

@@ -310,6 +310,8 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     elif part.status == PART_BLOCKED:
         # It may block for long, so it must not count towards backpressure.
         session.blocked = not session.state & STATE_CLOSED
+        if session.input.buffer.used:
+            session.mark_dirty()    # its driver may have stopped reading
         state.bytes_in_flight -= pending.bytes
         session.ring.bytes -= pending.bytes
         pending.bytes = 0

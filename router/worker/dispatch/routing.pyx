@@ -19,6 +19,7 @@ from router.worker.dispatch.batches cimport Batches, await_replies, some_are_bus
 from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.state cimport WorkerState
+from router.worker.dispatch.stream_order cimport shard_place, would_overtake
 from sessions.buffers.queue cimport split_command
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty, ring_last
 from sessions.core.session cimport (
@@ -305,6 +306,8 @@ cdef bint must_wait(WorkerState worker, Session session, int32_t shard) noexcept
 
     A bulk command has no place in the order until its bytes have arrived.
     """
+    if unlikely(would_overtake(session, shard_place(shard))):
+        return True
     if ring_is_empty(&session.ring):
         session.sent_bulk = False
         return False

@@ -26,6 +26,7 @@ cdef class WorkerState(Batches):
     cdef const char *run_end
     cdef bint run_writes
     cdef bint run_only_reads
+    cdef bint has_gaps                  # some shard had one at the last round: see stream_order.pxd
     cdef int32_t publish_id
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
     # MULTI

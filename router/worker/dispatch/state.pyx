@@ -17,6 +17,7 @@ from protocol.cross cimport CROSS_COMPUTE
 from protocol.envelope cimport (
     READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
     RUN_TRANSACTION, RUN_WAIT, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
+    may_defer,
 )
 from shards.series_tables.link_windows cimport has_windows
 from protocol.native cimport likely, unlikely
@@ -28,6 +29,7 @@ from router.worker.dispatch.bulk cimport BULK_BYTES, LENT_BYTES_MAX
 from router.worker.dispatch.bundler cimport seal_before
 from router.worker.dispatch.coordinator cimport Coordinator
 from router.worker.dispatch.short_ttls cimport needs_own_time
+from router.worker.dispatch.stream_order cimport shard_place
 from sessions.buffers.queue cimport CommandQueue
 from sessions.buffers.ring cimport Pending, ring_is_empty, ring_last
 from sessions.core.session cimport ATTENTION_SCRIPT, Session
@@ -117,6 +119,16 @@ cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1
     return 0
 
 
+cdef int order_write(WorkerState worker, Session session, int32_t shard, RunHeader *run) except -1:
+    """Make a run overtakable, or else pin its session to the shard: see stream_order.pxd."""
+    if (session.spans_shards and not (worker.has_gaps or may_defer(run) or run.flags & RUN_BULK)
+            and worker.coordinator.bundler.accepts(shard, True)):
+        run.overtakable = worker.shards[shard].overtakable = True
+    else:
+        session.write_place = shard_place(shard)
+    return 0
+
+
 cdef class WorkerState(Batches):
     """See state.pxd."""
 
@@ -203,8 +215,11 @@ cdef class WorkerState(Batches):
             if session.transaction is not None:
                 run.flags |= RUN_TRANSACTION
                 label.id, label.number, label.time_ms = session.transaction
-        elif unlikely(self.gate is not None):
-            run.cluster = session.cluster_flags
+        else:
+            if unlikely(self.gate is not None):
+                run.cluster = session.cluster_flags
+            if unlikely(self.coordinator.replicated) and writes and not self.single:
+                order_write(self, session, shard, &run)
         self.append(shard, &run, &label, headers, raw)
         if unlikely(is_lent):
             self.lend(shard, raw, size, memory)

@@ -173,7 +173,7 @@ cdef class Executor:
         """Admit requests in the order of `rounds`. Call this before `add_links`."""
         cdef Contention *contention = contention_in(rounds.base, rounds.size) + shard
         memset(contention, 0, sizeof(Contention))
-        self.bundles.contention = self.serving.table.contention = contention
+        self.bundles.contention = self.parked.contention = self.serving.table.contention = contention
         self.serving.withheld.table = hold_table(rounds, shard)
         reset_holds(self.serving.withheld.table)
         self.inbox.join(rounds, shard, self.epoch)

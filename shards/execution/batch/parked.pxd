@@ -21,6 +21,7 @@ single-key command is free (`is_untouched`).
 
 from libc.stdint cimport int32_t, int64_t, uint32_t
 
+from actors.ipc.contention cimport Contention
 from protocol.envelope cimport (
     RUN_LOCKS, RUN_RELEASE, CancelHeader, RunHeader, may_defer, parts_left,
 )
@@ -54,6 +55,8 @@ cdef class ParkedRuns:
     cdef bint has_more                  # the executor has work that no link will announce
     cdef int64_t written                # `locks.position` at the last write of a transaction
     cdef object deferred                # deque of ParkedRun, by position; at most one per client
+    cdef uint32_t overtakable           # how many parked runs are: see overtaking.pxd
+    cdef Contention *contention         # this shard's; or NULL
     cdef int64_t started_ms             # system time when the current message or parked run began
 
     cdef int run_or_park(self, uint32_t link, const RunHeader *run) except -1

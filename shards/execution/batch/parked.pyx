@@ -26,6 +26,7 @@ from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, Peer, execute_limited, is_suspended, peer_of
 from shards.execution.batch.long_reads cimport LongReads
+from shards.execution.batch.overtaking cimport count_overtakable
 from shards.execution.call.prefetching cimport prefetch_commands
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
@@ -277,6 +278,7 @@ cdef int park(ParkedRuns parks, Peer peer, ParkedRun parked) except -1:
             not is_suspended(peer, run_of(parked))):
         queue_on_keys(parks, parked)
     waiting.append(parked)
+    count_overtakable(parks, run_of(parked).overtakable)
     return 0
 
 
@@ -320,7 +322,7 @@ cdef int resume(ParkedRuns parks, uint32_t link, client) except -1:
         answers.out_link = link
         if not execute_run(parks, waiting[0]):
             break
-        waiting.popleft()
+        count_overtakable(parks, -run_of(waiting.popleft()).overtakable)
         if not waiting:
             del peer.runs[client]
             if len(parks.spare) < SPARE_MAX:
@@ -908,6 +910,7 @@ cdef class ParkedRuns:
                         self.locks.granted.append(parked.ticket)    # it only waited for its worker
                 else:
                     drop(self, parked)
+                count_overtakable(self, -run_of(parked).overtakable)
         peer.runs.clear()
         peer.arrived.clear()
         peer.joiner.block = None

@@ -63,8 +63,7 @@ class AofAudit:
     def _check_reload(self, child: Child) -> None:
         """Check whether a restarted shard has loaded all the writes that it had logged.
 
-        If a loss was reported when the shard exited, pass the result to `_on_reload`. Otherwise,
-        call `_on_loss` if writes are missing.
+        Pass the result to `_on_reload` if writes are missing, or were when the shard exited.
         """
         if (shard := child.index) not in self._written:
             return
@@ -76,7 +75,8 @@ class AofAudit:
             self._reported.remove(shard)
             self._on_reload(shard, is_logged and not has_shrunk)
         elif has_shrunk:  # for example, loading or a manual repair cut off a corrupt tail
-            self._on_loss(f"the AOF of {child.name} was loaded only in part", None)
+            self._on_loss(f"the AOF of {child.name} was loaded only in part", shard)
+            self._on_reload(shard, False)
         del self._written[shard]
 
     def _has_shrunk(self, shard: int, known_sizes: dict[int, int]) -> bool:

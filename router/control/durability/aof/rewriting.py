@@ -157,6 +157,12 @@ class Rewriter:
         for index, path in self.respawns.pinned.items():
             self.respawns.pinned[index] = rename(path)
 
+    def prepare_reload(self) -> None:
+        """Make sure that all shards will load the same kind of file, as they restart together."""
+        self.respawns.pinned.clear()
+        if not self.has_base:
+            self._require_new_base()  # the first rewrite must not end between two shards' starts
+
     def begin_serving(self) -> None:
         """End AOF recovery, once the data has been loaded.
 

@@ -66,6 +66,9 @@ class Saver:
         self.files = SnapshotFiles(self._config, self._supervisor)
         self.unsaved = UnsavedChanges(self._supervisor)
         self._last_save, self.saved_at = time.time(), time.monotonic()
+        # The Unix time of the last snapshot point, and of the last one that was saved. Before the
+        # first save, the files hold the data with which the server started.
+        self._cut_time = self.snapshot_time = self._last_save
         self._failed = False  # the last background save failed
         self._refuses = False  # a save failed on disk, so writes may be refused
         self.next_try = 0.0  # monotonic time until which save points wait
@@ -359,6 +362,7 @@ class Saver:
             shard.index: (shard.epoch, cut["changes"])
             for shard, cut in zip(shards, cuts, strict=True)
         }
+        self._cut_time = time.time()
         self._slots = tuple(tuple((a, b) for a, b in cut["slots"]) for cut in cuts)
         return number
 
@@ -394,13 +398,15 @@ class Saver:
             for outcome in outcomes
             if isinstance(outcome, BaseException) or outcome["error"]
         ]
+        if self._supervisor.is_reloading:  # the files must not change between two shards' loads
+            errors.append(NotNow("a shard restarted during the operation"))
         self._supervisor.plan.locate_files()
         if errors:
             await DATA_DISK.run(delete_files, paths)
             raise min(errors, key=lambda error: isinstance(error, NotNow))
         await self.files.commit(number, self._slots)
         self.unsaved.reset(cuts)
-        self.has_saved = True
+        self.has_saved, self.snapshot_time = True, self._cut_time
         self._flushes_saved = self._flushes_cut
         self.saved_at = time.monotonic()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]

@@ -77,9 +77,7 @@ class Elections:
     sharing_problem: Callable[[], str | None] = lambda: None
 
     def __post_init__(self) -> None:
-        self._voters = Voters(
-            self._config, self._replication, self._queries, self._supervisor.plan.run_id
-        )
+        self._voters = Voters(self._config, self._replication, self._queries)
         self._reset(Mode.DECIDING if self._config["min-sync-replicas"] else None)
         self._fencing: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
@@ -276,7 +274,7 @@ class Elections:
         mode, survey, replication = self._mode, self._survey, self._replication
         if mode is not None:
             survey.keep_only({*self._roster.listed, *self._queries.sentinels})
-            survey.identity = self._roster.identity
+            survey.identity, survey.run_id = self._roster.identity, self._queries.run_id
             if guarantee.obstacle(self._config.values, survey):
                 mode = Mode.WAITING
             elif mode is Mode.DECIDING and self._is_informed:
@@ -294,7 +292,6 @@ class Elections:
             elif reason != self._reason and mode is not Mode.DECIDING:
                 logger.warning("min-sync-replicas is inactive: %s", reason)
             self._reason = reason
-        self._supervisor.plan.health.set_old_members(survey.has_old_members)
         replication.awaits_catch_up = self.is_binding and not self._is_current
         self._on_change()
 

@@ -56,10 +56,6 @@ class Survey:
         return {at: info for at, info in self.servers.items() if info.get("run_id") != self.run_id}
 
     @property
-    def has_old_members(self) -> bool:
-        return any("member_id" not in info for info in self.others.values())
-
-    @property
     def waiting(self) -> list[Address]:
         """The other servers that have min-sync-replicas set, but do not enforce it yet.
 

@@ -70,7 +70,7 @@ class Member:
         self._supervisor = supervisor
         self._on_change = on_change
         self._resolver = Resolver(self._look_up, started=True)  # also used while the data loads
-        queries = partial(Queries, config, supervisor.plan.run_id, self._resolve)
+        queries = partial(Queries, config, lambda: supervisor.plan.run_id, self._resolve)
         self.queries = queries()
         self.new_queries = queries
         self._tracker = Tracker(config, replication, rewriter, queries(), on_change)

@@ -55,19 +55,23 @@ class Votes(NamedTuple):
 class Queries:
     """Sends queries to this server's sentinels, and to the other servers that they monitor.
 
-    `run_id` is this server's run ID. `resolve` returns a host's IP address, or "" on failure. It is
-    called for every query, so it should cache its results.
+    `run_id` returns this server's run ID. `resolve` returns a host's IP address, or "" on failure.
+    It is called for every query, so it should cache its results.
     """
 
     def __init__(
-        self, config: Config, run_id: str, resolve: Callable[[str], Awaitable[str]]
+        self, config: Config, run_id: Callable[[], str], resolve: Callable[[str], Awaitable[str]]
     ) -> None:
         self._config = config
-        self.run_id = run_id
+        self._run_id = run_id
         self._resolve = resolve
         self.reply_bytes_max = REPLY_BYTES_MAX
         self.errors: dict[Address, str] = {}  # the errors of the last `views` call, by sentinel
         self._tls: tuple[object, ssl.SSLContext] | None = None  # with what it was built from
+
+    @property
+    def run_id(self) -> str:
+        return self._run_id()
 
     @property
     def sentinels(self) -> list[Address]:

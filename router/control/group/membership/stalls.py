@@ -1,4 +1,4 @@
-"""Pauses all writes on a primary while one of its processes is stalled.
+"""Pauses all writes on a primary with replicas while one of its processes is stalled.
 
 Sentinels check the whole server over one connection, so a single stalled shard can trigger a
 failover. Writes that the other shards acknowledged during that failover would be lost.
@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from protocol.settings.replica_mode import has_fence
+from protocol.settings.replica_mode import expects_failovers
 from router.common.log import logger
 from router.config import Config
 from router.control.clients import busy_scripts
@@ -88,7 +88,7 @@ class StallFence:
 
     def check(self) -> None:
         now, replication = time.monotonic(), self._replication
-        is_guarded = replication.primary is None and has_fence(self._config.values)
+        is_guarded = replication.primary is None
         cause = self._find_stall(now) if is_guarded and replication.is_replicated else ""
         self._ran_at = now
         replicas, self._replicas = self._replicas, len(replication.replicator.status.replicas)
@@ -116,7 +116,10 @@ class StallFence:
         # These pauses already stop writes. They count as a stall only in a sentinel group, where
         # they can cause a failover.
         is_paused = bool(pause.state[0] and (pause.mode or pause.for_block or pause.for_snapshot))
-        if not (is_paused and not pause.holds and self._ask) and not self._awaits_shard():
+        # A planned restart keeps no write from the replicas, but it can cause a failover.
+        is_restarting = self._awaits_shard()
+        is_watched = expects_failovers(self._config.values) or supervisor.plan.health.has_sentinels()
+        if not (is_paused and not pause.holds and self._ask) and not (is_restarting and is_watched):
             self._flowed_at = now
         if now - self._ran_at > STALL_SECONDS:
             return "the router was not responding"
@@ -134,6 +137,8 @@ class StallFence:
             if not child.joined or (is_worker and has_spare and child.state != "busy"):
                 continue
             if not child.ready and child in supervisor.shards:
+                if is_restarting and not is_watched:
+                    continue
                 return f"{child.name} is down"
             if supervisor.plan.health.vitals.silent_ms(child.number) > STALL_SECONDS * 1000:
                 return f"{child.name} is not responding"

@@ -25,16 +25,13 @@ RETRY_SECONDS: Final = 2.0
 class Voters:
     """Checks which connected replicas are listed in sentinel-servers.
 
-    Only those count towards min-sync-replicas. `run_id` is this server's run ID.
+    Only those count towards min-sync-replicas.
     """
 
-    def __init__(
-        self, config: Config, replication: Replication, queries: Queries, run_id: str
-    ) -> None:
+    def __init__(self, config: Config, replication: Replication, queries: Queries) -> None:
         self._config = config
         self._replication = replication
         self._queries = queries
-        self._run_id = run_id
         self._checks: dict[int, asyncio.Task[None]] = {}  # by client ID
         self.strangers: dict[int, Address] = {}  # the unlisted replicas, by client ID
 
@@ -71,7 +68,7 @@ class Voters:
         This compares run IDs. The listed servers are asked concurrently, so that one that is down
         does not delay a match.
         """
-        if (run_id := await self._run_id_at(address)) in (None, self._run_id):
+        if (run_id := await self._run_id_at(address)) in (None, self._queries.run_id):
             return False
         questions = [asyncio.ensure_future(self._run_id_at(one)) for one in self._listed]
         try:

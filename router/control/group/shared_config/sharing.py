@@ -163,7 +163,7 @@ class Sharing:
         self._apply_at_start()
         if not is_upgrade:
             resolve = partial(_resolve_blocking, time.monotonic() + START_SECONDS_MAX)
-            self._connect(Queries(config, "", resolve), receive)
+            self._connect(Queries(config, str, resolve), receive)
             round = self.peers.begin_round()
             await self.peers.wait(round, self._has_heard_enough, START_SECONDS_MAX)
             if self._former_monitors:

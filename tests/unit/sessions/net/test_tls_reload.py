@@ -96,7 +96,7 @@ def test_outgoing_connections_survive_a_half_written_pair(settings, tmp_path):
 def test_a_groups_queries_reuse_their_context_until_something_changes(settings, tmp_path):
     config = Config()
     config.values |= settings
-    context = Queries(config, "", None)._tls_context
+    context = Queries(config, str, None)._tls_context
     first = context()
     assert context() is first
     mount_secret(tmp_path, "second")

@@ -1,3 +1,0 @@
-from sessions.core.session import Session
-
-def end_unread_hangups(sessions: list[Session | None]) -> None: ...
