@@ -13,7 +13,9 @@ class Merger:
     Each write has a stamp, which is its position in the order that all shards share.
     """
 
-    def __init__(self, table: NativeTable, queue_bytes_max: int = ...) -> None: ...
+    def __init__(
+        self, table: NativeTable, queue_bytes_max: int = ..., bridge_bytes_max: int = ...
+    ) -> None: ...
     def add(self, ring: Ring) -> None:
         """Add a shard's ring buffer, which is then read until it is closed and empty."""
 
@@ -24,8 +26,8 @@ class Merger:
 
         Merging stops at a cross-shard transaction that still lacks some shard's writes. With
         `defers`, it skips that transaction instead, and emits it once it is complete. A long queue
-        takes several calls; see `merged`. While a ring has a gap, the commands are held back, unless
-        everything up to the stamp `split_at` has been merged.
+        takes several calls; see `merged`. While a ring has a gap, the commands are held back,
+        unless everything up to the stamp `split_at` has been merged.
         """
 
     def cursors(self) -> tuple[dict[int, int], dict[int, tuple[int, bool]]] | None:

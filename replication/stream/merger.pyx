@@ -34,7 +34,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.bundles cimport BUNDLE_BIT
 from protocol.marks cimport GAP_BEGINS, GAP_ENDS, SHARE_TAG, Share
 from protocol.native cimport likely, unlikely
-from protocol.native_knobs cimport Knob, exceeds, knob, observed
+from protocol.native_knobs cimport Knob, knob, observed
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport Span
@@ -53,13 +53,12 @@ from shards.memory.moves cimport (
 
 cdef enum:
     QUEUE_BYTES_MAX = 512 << 20     # held up in all queues, besides the largest record of each
+    BRIDGE_BYTES_MAX = 16 << 20     # a replica needs up to twice a transaction's size to apply it
     MARK_BYTES = 23                 # up to its arguments
     KEEP_BYTES = 1 << 20            # a larger buffer is freed when it is empty
 
 # What one merge emits beyond the bytes that it has read.
 cdef Knob CATCH_UP_BYTES = knob("merge-catch-up-bytes", 2 << 20, lowest=1024)
-# A replica needs up to twice the size of a transaction to apply it.
-cdef Knob BRIDGE_BYTES_MAX = knob("bridge-bytes", 16 << 20, lowest=1024)
 
 cdef const char *MULTI = b"*1\r\n$5\r\nMULTI\r\n"
 cdef const char *EXEC = b"*1\r\n$4\r\nEXEC\r\n"
@@ -200,7 +199,7 @@ cdef class Merger:
     cdef size_t argc            # so far; 0: there is none
     cdef int64_t database       # selected in the stream; -1: unknown
     cdef size_t commands        # written of the current transaction
-    cdef size_t queue_bytes_max
+    cdef size_t queue_bytes_max, bridge_bytes_max
     cdef size_t out_bytes_max   # in this merge
     cdef readonly size_t queued_bytes, emitted_bytes
     cdef readonly int64_t merged
@@ -215,7 +214,9 @@ cdef class Merger:
     cdef object bridge_cursors  # in front of it
     cdef object were_alive      # its result in this merge; None until that is needed
 
-    def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX):
+    def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX,
+                  size_t bridge_bytes_max=BRIDGE_BYTES_MAX):
+        self.bridge_bytes_max = bridge_bytes_max
         self.table = table
         self.broadcasts = bytes([command.is_broadcast for command in table.table])
         self.queues = []
@@ -351,7 +352,7 @@ cdef class Merger:
     cdef size_t _hold_bridge(self, int64_t split_at) except? 0:
         """Return how many bytes at the end of the output have to wait for the gaps to end."""
         cdef size_t held = self.out.used - self.bridge_start
-        if self.merged >= split_at != INT64_MAX or exceeds(held, BRIDGE_BYTES_MAX):
+        if self.merged >= split_at != INT64_MAX or held > self.bridge_bytes_max:
             self._end_bridge()
             self._begin_bridge(self.bridge_stamp)
             return 0

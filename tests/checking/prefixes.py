@@ -57,7 +57,7 @@ class History:
         return [("GET", key) for key in self.strings] + [("HGET", key, self.name) for key in HASHES]
 
     def check(self, values):
-        """Take the atomic results of `reads`, and return the length of the prefix that they show."""
+        """Take the atomic results of `reads`, and return the length of the prefix in them."""
         found = dict(zip(self.strings + HASHES, (int(value or 0) for value in values), strict=True))
         length = max(found.values())
         for key, number in found.items():

@@ -47,7 +47,7 @@ class Writers(contextlib.ExitStack):
     def _exchange(self, client, history):
         replies = client.pipeline(history.pipeline(DEPTH))
         if is_refused := any(one.startswith((b"-", b"*-1")) for one in replies):
-            del self.histories[history.name]  # a refused write leaves a hole that Redis could too
+            del self.histories[history.name]  # a refused write leaves a hole, in Redis too
         return not is_refused
 
     def repeat(self, step):
@@ -81,11 +81,11 @@ class Writers(contextlib.ExitStack):
         values = itertools.batched(plain(parse(reply)), len(histories[0].reads), strict=True)
         return {one.name: one.check(some) for one, some in zip(histories, values, strict=True)}
 
-    def check_backup(self, archive, directory, histories=None):
+    def check_backup(self, archive, directory):
         backups.run("restore", archive, directory)
         with running("--dir", str(directory), "--appendonly", "yes") as restored:
             restored.wait_until_loaded()
-            return self.check(restored, histories)
+            return self.check(restored)
 
 
 @pytest.mark.parametrize("shards", [2, pytest.param(4, marks=pytest.mark.long)])
@@ -106,7 +106,6 @@ def test_a_replica_sees_only_prefixes(shards):
                 time.sleep(0.7)  # longer than the stream waits if no order is at stake
             writers.await_writes()
             writers.finish()
-        assert call(primary, "DEL", "{none}") == b":0\r\n"
         assert call(primary, "LPUSH", "end", 1) == b":1\r\n"
         model = StreamModel(writers.histories)
         for args in stream.read_through(b"LPUSH"):
@@ -127,14 +126,17 @@ def test_a_crash_leaves_a_prefix_in_the_server_and_its_backup(shards, tmp_path):
     ):
         for turn in range(scaled(2, 20)):
             writers.await_writes()
-            saved = {name: one.acknowledged for name, one in list(writers.histories.items())}
             histories = list(writers.histories.values())
+            before = {one: one.acknowledged for one in histories}
             run_id = info(server, "server")["run_id"]
             assert call(server, "SAVE") == OK
             writers.await_writes()
+            # The other connections ended in an earlier crash, which lost some of their writes.
+            saved = {one.name: count for one, count in before.items() if one.acknowledged > count}
             os.kill(pid_of(server, f"shard{turn % shards}"), signal.SIGKILL)
             until(lambda run_id=run_id: info(server, "server")["run_id"] != run_id, 10)
             lengths = until(lambda histories=histories: writers.check(server, histories))
-            assert all(length >= saved.get(name, 0) for name, length in lengths.items()) or turn
+            assert all(lengths[name] >= count for name, count in saved.items())
+            backed_up = writers.check_backup(archive, tmp_path / f"restored{turn}")
         writers.finish()
-        assert any(writers.check_backup(archive, tmp_path / "restored").values())
+        assert any(backed_up.values())

@@ -32,7 +32,9 @@ async def why_libraries_need_one_shard(supervisor: Supervisor) -> str | None:
 
     Each shard loads its own instance of a library, so a split would fork the library's variables.
     """
-    (names,) = await supervisor.ask(supervisor.shards, {"op": "stateful-libraries"}, ASK_SECONDS_MAX)
+    (names,) = await supervisor.ask(
+        supervisor.shards, {"op": "stateful-libraries"}, ASK_SECONDS_MAX
+    )
     if names is None:
         return "the shard did not report on its function libraries"
     if names:

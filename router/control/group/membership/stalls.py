@@ -118,7 +118,9 @@ class StallFence:
         is_paused = bool(pause.state[0] and (pause.mode or pause.for_block or pause.for_snapshot))
         # A planned restart keeps no write from the replicas, but it can cause a failover.
         is_restarting = self._awaits_shard()
-        is_watched = expects_failovers(self._config.values) or supervisor.plan.health.has_sentinels()
+        is_watched = (
+            expects_failovers(self._config.values) or supervisor.plan.health.has_sentinels()
+        )
         if not (is_paused and not pause.holds and self._ask) and not (is_restarting and is_watched):
             self._flowed_at = now
         if now - self._ran_at > STALL_SECONDS:
