@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import time
@@ -9,6 +10,7 @@ import time
 import pytest
 
 from tests.support.patience import until
+from tests.support.processes import stopped
 from tests.support.replicas import OK, call, crash, info, pid_of, running
 from tests.support.resp_client import bulk, encode
 
@@ -156,3 +158,61 @@ def test_a_planned_restart_and_a_shard_without_slots_lose_nothing():
         client.send(encode("PING"))
         assert client.read_reply() == b"+PONG\r\n"
         assert (balances(server), run_id(server)) == ([70, 30], before)
+
+
+@pytest.mark.parametrize(
+    ("saved", "crashed", "is_finished"), [(1, 3, True), (3, 1, True), (1, 2, False), (3, 1, False)]
+)
+def test_a_snapshot_from_before_a_resize_loads_whole(saved, crashed, is_finished):
+    with running("--save", "3600 1", shards=0) as server, server.client(60) as client:
+        assert saved == 1 or client.call("DEBUG", "RESHAPE", saved) == OK
+        assert client.call("DEBUG", "POPULATE", 100_000) == OK
+        assert client.call("SAVE") == OK
+        digest = client.call("DEBUG", "DIGEST")
+        assert client.call("MSET", "a", 1, "b", 2) == OK
+        slots = info(server, "shards")["shard0"].partition(",slots=")[2].split(",")[0]
+        client.send(encode("DEBUG", "RESHAPE", crashed))
+        if is_finished:
+            assert client.read_reply() == OK
+        else:
+            until(lambda: f",slots={slots}," not in info(server, "shards")["shard0"] + ",")
+        reload(server)
+        assert call(server, "DEBUG", "DIGEST") == digest
+
+
+def test_a_crash_during_a_save_returns_to_the_one_before():
+    with running() as server:
+        assert call(server, "DEBUG", "POPULATE", 100, "{a}") == OK
+        transfer(server)
+        assert call(server, "CONFIG", "SET", "rdb-key-save-delay", 100_000) == OK
+        assert call(server, "BGSAVE").startswith(b"+")
+        reload(server, "shard1")
+        assert balances(server) == [100, 0]
+        assert call(server, "CONFIG", "SET", "rdb-key-save-delay", 0) == OK
+        until(lambda: call(server, "SAVE") == OK)
+
+
+def test_a_crash_after_a_failed_aof_write_recovers_all_shards_together(tmp_path, monkeypatch):
+    monkeypatch.setenv("SHARDIS_DISK_TRACE", str(tmp_path))
+    with running("--appendonly", "yes") as server, server.client() as client:
+        assert client.call("MSET", "a", 100, "b", 0) == OK
+        (tmp_path / "faults").write_text(f"write {errno.ENOSPC} shard-1/appendonlydir\n")
+        assert client.pipeline(TRANSFER)[-1] == b"*2\r\n:70\r\n:30\r\n"
+        with stopped(pid_of(server, "shard1")):
+            (tmp_path / "faults").unlink()
+            reload(server, "shard1")
+        assert client.read_to_end() == b""
+        assert balances(server) in ([100, 0], [70, 30])
+        assert info(server, "health")["data_losses"] == "1"
+
+
+def test_a_shard_whose_aof_was_truncated_stops_the_server():
+    with running("--appendonly", "yes") as server:
+        transfer(server)
+        assert call(server, "SET", "a", 1) == OK
+        (path,) = server.directory.glob("shard-1/appendonlydir/*.incr.aof")
+        os.truncate(path, path.stat().st_size - 1)
+        crash(server, "shard1")
+        until(lambda: call(server, "GET", "b").startswith(b"-DAMAGED"))
+        assert call(server, "SHARDIS", "ACCEPT-LOSS") == OK
+        assert balances(server) == [70, 30]
