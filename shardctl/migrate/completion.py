@@ -122,7 +122,12 @@ class Completion:
             recreate_indexes(source, self._target, self._report, search.skipped_indexes)
             copy_aliases(source, self._target, self._report, search)
         finally:
-            self._persist()
+            try:
+                self._persist()
+            except ConnectionError:
+                raise MigrationError(
+                    "The target has restarted or closed the connection, and may have lost keys."
+                ) from None
         self._await_eviction()
         self.require_memory()
         if refusal := self._refusal():

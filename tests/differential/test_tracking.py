@@ -333,6 +333,7 @@ def test_clients_of_a_shard_that_has_died_forget_everything(
     own_server: Callable[..., Shardis],
 ) -> None:
     ours = own_server(shards=2, workers=1)
+    ours.let_shards_crash_alone()
     with ours.client(resp=3) as client, ours.client(resp=3) as broadcasts:
         client.call("CLIENT", "TRACKING", "ON")
         broadcasts.call("CLIENT", "TRACKING", "ON", "BCAST")

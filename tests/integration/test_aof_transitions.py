@@ -79,6 +79,7 @@ def test_disabling_the_aof_before_a_doubt_is_recorded_loses_nothing(data, disk):
 
 def test_a_doubt_that_no_aof_can_resolve_leaves_no_key_locked(data, disk):
     with started(disk.attach(server_on(data, *ALWAYS))) as server, server.client(60) as client:
+        server.let_shards_crash_alone()
         assert client.call("MSET", "{a}old", 1, "{b}old", 1) == OK
         assert client.call("CONFIG", "SET", "rdb-key-save-delay", 10**8, "appendonly", "yes") == OK
         assert client.call("SET", "a", "synced") == OK

@@ -301,6 +301,7 @@ def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
     Until then, a crashed shard loads its snapshot instead, and WAITAOF returns 0.
     """
     with started(ours(tmp_path, shards=2)) as server, server.client() as client:
+        server.let_shards_crash_alone()
         for number in range(100):
             client.call("SET", f"key{number}", number)
         assert client.call("SAVE") == b"+OK\r\n"

@@ -66,7 +66,9 @@ def test_sigterm_right_after_a_shard_died_saves_and_exits(
         os.kill(server.shard_pids()[1], signal.SIGKILL)
         server.stop()
     with started(server := sharded(tmp_path, *options)):
-        assert call(server, "EXISTS", "a", "b", "c") == b":3\r\n"
+        # Without the AOF, the crash takes every shard back to the snapshot.
+        found = call(server, "EXISTS", "a", "b"), call(server, "EXISTS", "c")
+        assert found == (b":2\r\n" if "--appendonly" in options else b":0\r\n", b":1\r\n")
 
 
 @pytest.mark.parametrize(

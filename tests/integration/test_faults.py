@@ -155,6 +155,7 @@ def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer
     The shard gets SIGSTOP before it is killed, so the test knows which commands are in flight.
     """
     server = own_server(shards=2, workers=2)
+    server.let_shards_crash_alone()
     tags = tags_by_shard(server)
     dying, living = tags[0][0], tags[1]
     pid = server.shard_pids()[0]
@@ -235,6 +236,7 @@ def test_no_write_is_executed_after_it_was_told_to_have_failed(
     kills: int, own_server: StartServer
 ) -> None:
     server = own_server(shards=2, workers=2)
+    server.let_shards_crash_alone()
     tags = tags_by_shard(server)
     dying, living = tags[0], tags[1]
     outcomes = [Outcomes() for _ in range(6)]

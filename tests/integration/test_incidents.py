@@ -74,6 +74,7 @@ def test_a_runaway_script_is_named_everywhere(watched, shards):
 @pytest.mark.parametrize(("shards", "end"), [(1, "kill"), (2, "kill"), (1, "crash")])
 def test_reads_sent_early_in_a_script_get_busy(start, shards, end):
     server = start("--busy-reply-threshold 1000", shards)
+    server.let_shards_crash_alone()
     call(server, "MSET", "{a}small", "x", "{a}large", MEGABYTE * 9)
     with contextlib.ExitStack() as stack:
         runner, reader, leaver, writer = (stack.enter_context(server.client()) for _ in range(4))

@@ -257,6 +257,7 @@ def test_nobody_takes_the_memory_of_a_shard_that_loads_its_data(
     Regression: that shard counted as empty, so the other shards used up its share of the limit.
     """
     server = own_server(shards=2)
+    server.let_shards_crash_alone()
     keys = [f"key:{number}" for number in range(100)]
     first, second = ([key for key in keys if slot(key.encode()) // 8192 == at] for at in range(2))
     value = VALUE * 100

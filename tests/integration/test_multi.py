@@ -315,6 +315,7 @@ def lone(own_server: Callable[..., Shardis]) -> Shardis:
 
 @pytest.mark.usefixtures("ours_only")
 def test_what_a_lost_shard_has_watched_counts_as_changed(lone: Shardis) -> None:
+    lone.let_shards_crash_alone()
     with lone.client() as client:
         client.call("WATCH", "a", "b", "c")
         os.kill(lone.shard_pids()[0], signal.SIGKILL)

@@ -86,6 +86,7 @@ def test_an_archive_unpacked_in_place_after_a_slot_move_loads_whole(data, tmp_pa
 def test_a_shard_waits_for_its_manifest_even_if_the_aof_is_switched_off(data, tmp_path, shards):
     manifest = data / ("shard-0" if shards > 1 else "") / MANIFEST
     with serving(data, *LOGGED, shards=shards) as server:
+        server.let_shards_crash_alone()
         write(server, "logged")
         kept = manifest.rename(tmp_path / "manifest")
         os.kill(pid_of(server, "shard0"), signal.SIGKILL)

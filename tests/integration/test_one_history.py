@@ -250,6 +250,7 @@ def test_a_flushall_can_be_deleted_by_hand_and_redis_reads_each_log(data):
 
 def test_a_shard_that_restarts_with_a_shortened_log_forces_a_rewrite(data):
     with started(server_on(data, "always")) as server, server.client() as client:
+        server.let_shards_crash_alone()
         size = incr(data, A).stat().st_size
         client.call("SET", "a", 1)
         client.call("SET", "b", 1)

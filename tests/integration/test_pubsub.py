@@ -309,6 +309,7 @@ def test_subscriptions_outlive_a_shard_and_end_with_their_worker(
     own_server: Callable[..., Shardis],
 ) -> None:
     ours = own_server(shards=2, workers=2)
+    ours.let_shards_crash_alone()
     with contextlib.ExitStack() as stack:
         listeners = [stack.enter_context(ours.client()) for _ in range(12)]
         for listener in listeners:

@@ -88,6 +88,7 @@ def test_the_nodes_file_is_never_fsynced_on_the_loop(disk, tmp_path):
 
 def test_the_router_answers_and_forks_while_a_commit_hangs(disk, tmp_path):
     with server_on(disk, tmp_path) as server, server.client(60) as saver:
+        server.let_shards_crash_alone()
         run(server, "MSET a 1 b 2")
         with disk.hung("shards.manifest"):
             saver.send(encode("SAVE"))

@@ -10,7 +10,6 @@ import random
 import re
 import select
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.patience import until
+from tests.support.replicas import crash
 from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, ServerError, Shardis, uses_stand_in
 from tests.support.shardctl import shardctl
@@ -122,10 +122,10 @@ def test_a_shard_that_dies_comes_back_with_its_last_snapshot(machine: Machine, s
     with machine.start(shards) as client:
         digest = fill(client)
         assert client.call("SAVE") == b"+OK\r\n"
-    for pid in machine.server.shard_pids().values():
-        subprocess.run(["kill", "-9", str(pid)], check=True)
+    crash(machine.server, "shard0")
+    machine.server.wait_until_loaded()
     with machine.server.client() as client:
-        until(lambda: client.call("DEBUG", "DIGEST") == digest, WAIT_SECONDS, ignoring=())
+        assert client.call("DEBUG", "DIGEST") == digest
 
 
 @pytest.mark.parametrize("shards", [1, 3])
@@ -384,9 +384,10 @@ def test_a_save_ends_in_the_directory_where_it_began(
             ignoring=(),
         )
         assert field(machine.server, "rdb_last_bgsave_status") == "ok"
-        for pid in machine.server.shard_pids().values():  # they must load from the old directory
-            os.kill(pid, signal.SIGKILL)
-        until(lambda: client.call("DEBUG", "DIGEST") == digest, WAIT_SECONDS, ignoring=())
+    crash(machine.server, "shard0")  # all shards must load from the old directory
+    machine.server.wait_until_loaded()
+    with machine.server.client() as client:
+        assert client.call("DEBUG", "DIGEST") == digest
     assert not list(tmp_path.iterdir())
     machine.end(signal.SIGKILL)
     with machine.start(shards) as client:

@@ -82,6 +82,7 @@ def test_what_a_script_has_done_is_undone_when_its_worker_dies(
 
 
 def test_a_shard_that_starts_again_has_the_functions_of_the_others(lone: Shardis) -> None:
+    lone.let_shards_crash_alone()
     with lone.client() as client:
         for name in ("gone", "kept"):
             assert client.call("FUNCTION", "LOAD", LIBRARY.format(name)).startswith(b"$")

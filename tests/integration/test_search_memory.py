@@ -208,6 +208,7 @@ def test_a_restart_gives_up_only_the_field_that_never_fitted(server):
 @pytest.mark.parametrize("event", ["crash", "crash without aof", "restart during the build"])
 def test_a_first_build_stays_limited(server, event):
     if event == "crash without aof":
+        server.let_shards_crash_alone()
         run(server, "CONFIG SET appendonly no")
         run(server, "SAVE")  # with several shards, the others must tell it about the build
     run(server, LARGE)

@@ -124,6 +124,7 @@ def test_a_shard_that_is_down_is_degraded_not_gone(own_server: Callable[..., Sha
     The test kills the shard, and keeps it down by making its snapshot take 1,000 seconds to load.
     """
     server = own_server(shards=2, extra=("--shard-loss-policy", "continue"))
+    server.let_shards_crash_alone()
     with Client(Target(port=server.port)) as client:
         client.call("MSET", *(f"{{a}}{number}" for number in range(2000)))
         client.call("SAVE")

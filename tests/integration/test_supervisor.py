@@ -41,6 +41,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
 
 
 def test_a_killed_shard_is_restarted_with_the_next_epoch(server: Server) -> None:
+    assert server.ask("admin CONFIG SET shard-loss-policy continue") == b"+OK\r\n"
     before = server.topology()
     assert before["shards"] == [[0, 1, True], [1, 1, True]]
     os.kill(server.pids("shard")[1], signal.SIGKILL)
@@ -64,6 +65,7 @@ def test_a_killed_worker_is_restarted_and_its_connections_are_forgotten(server: 
 
 
 def test_what_dies_again_and_again_is_not_started_without_a_pause(server: Server) -> None:
+    assert server.ask("admin CONFIG SET shard-loss-policy continue") == b"+OK\r\n"
     for epoch in (1, 2, 3):
         os.kill(server.pids("shard")[0], signal.SIGKILL)
         until(lambda epoch=epoch: server.topology()["shards"][0] == [0, epoch + 1, True], 10)

@@ -361,6 +361,7 @@ def test_an_exec_that_is_cut_off_between_its_commands_has_not_happened(
     A DEBUG SLEEP in the middle leaves time for the kill, and makes the commands run one by one.
     """
     server = own_server(shards=2, workers=1)
+    server.let_shards_crash_alone()
     pids = {"worker": server.worker_pids()[0], "shard": server.shard_pids()[1]}
     first, second, third, fourth = keys_of(2, 4)
     with server.client(timeout=20) as client:

@@ -122,6 +122,7 @@ def test_a_shard_that_dies_costs_its_clients_the_connection(
     own_server: Callable[..., Shardis], keys: tuple[str, ...]
 ) -> None:
     server = own_server(shards=2)
+    server.let_shards_crash_alone()
     with server.client() as other, server.client() as waiting:
         waiting.send(encode("BLPOP", *keys, 0))
         while not blocked(other):

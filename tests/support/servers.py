@@ -310,6 +310,11 @@ class Server:
                     client.read_to_end()
                     return
 
+    def let_shards_crash_alone(self) -> None:
+        """Keep the other shards and the connections when a shard crashes without a complete AOF."""
+        with self.client() as client:
+            assert client.call("CONFIG", "SET", "shard-loss-policy", "continue") == b"+OK\r\n"
+
     def flush(self) -> None:
         """Delete all keys, and re-enable active expiry in case a test has disabled it."""
         with self.client(timeout=30.0) as client:

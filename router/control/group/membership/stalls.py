@@ -134,12 +134,13 @@ class StallFence:
             return BUSY_SCRIPT
         # Sentinels reconnect to another worker, and the watchdog replaces a stuck one.
         has_spare = any(worker.state == "up" for worker in supervisor.workers)
+        accepts_losses = self._config["shard-loss-policy"] == "continue"
         for child in supervisor.everyone:
             is_worker = child in supervisor.workers
             if not child.joined or (is_worker and has_spare and child.state != "busy"):
                 continue
             if not child.ready and child in supervisor.shards:
-                if is_restarting and not is_watched:
+                if (is_restarting or accepts_losses) and not is_watched:
                     continue
                 return f"{child.name} is down"
             if supervisor.plan.health.vitals.silent_ms(child.number) > STALL_SECONDS * 1000:
