@@ -64,7 +64,7 @@ def _subscribe(state: State, group: Group, server: Server) -> None:
     def on_message(value: Value) -> None:
         match value:
             case ["message", _, str(text)] if outsiders.may_gossip(state, group, server):
-                gossip.receive(state, text)
+                gossip.receive(state, text, is_relayed=True)
             case ErrorReply(text):
                 if not text.startswith("NOAUTH"):  # the command connection logs NOAUTH
                     log_error(state, group, server, "SUBSCRIBE", value)

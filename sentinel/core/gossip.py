@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentinel.core import membership, outsiders
+from sentinel.core import health, membership, outsiders
 from sentinel.core.address import Address
 from sentinel.core.election import observe_epoch
 from sentinel.core.environment import Value
@@ -48,8 +48,11 @@ def _pauses_writes(group: Group, node: Node) -> bool:
     return isinstance(node, Server) and node.is_failing_over
 
 
-def receive(state: State, text: str) -> None:
-    """Process a hello message, unless it is malformed, our own, or about an unknown primary."""
+def receive(state: State, text: str, *, is_relayed: bool = False) -> None:
+    """Process a hello message, unless it is malformed, our own, or about an unknown primary.
+
+    `is_relayed` means that it came through a monitored server instead of from its sender.
+    """
     hello = Hello.parse(text)
     if hello is None or hello.id == state.id or hello.group not in state.groups:
         return
@@ -60,7 +63,7 @@ def receive(state: State, text: str) -> None:
     if peer is not None:
         peer.hello_at = state.now
         if hello.config_epoch > group.config_epoch:
-            _adopt(state, group, peer, hello)
+            _adopt(state, group, peer, hello, is_relayed=is_relayed)
 
 
 def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
@@ -90,8 +93,22 @@ def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
     return peer
 
 
-def _adopt(state: State, group: Group, sender: Peer, hello: Hello) -> None:
+def _promoted(state: State, group: Group, address: Address | None) -> Address | None:
+    """Return our own record of `address` if we can see that it has replaced the primary.
+
+    On Redis, any client with access to the channel can publish a hello, so a relayed one proves
+    nothing. A real sentinel also sends its hello directly, over a connection that has logged in.
+    """
+    if health.has_healthy_primary(state, group):
+        return None
+    promoted = (one.address for one in group.replicas if one.role == "master")
+    return next((one for one in promoted if one.matches(address)), None)
+
+
+def _adopt(state: State, group: Group, sender: Peer, hello: Hello, *, is_relayed: bool) -> None:
     old, new = group.primary.address, state.address(hello.primary_host, hello.primary_port)
+    if is_relayed and not old.matches(new):
+        new = _promoted(state, group, new)
     if new is None or not new.ip or not outsiders.may_adopt(state, group, new):
         return  # keep the old epoch too, so that the next hello retries this
     group.config_epoch = hello.config_epoch

@@ -43,6 +43,13 @@ def update_sdown(state: State, group: Group, node: Node) -> None:
         notify(state, group, "+sdown" if down else "-sdown", node)
 
 
+def has_healthy_primary(state: State, group: Group) -> bool:
+    """Return whether the group's primary is up, and has recently reported that role."""
+    primary = group.primary
+    is_recent = state.now - primary.reported_at < 2 * state.timings.info_period
+    return is_recent and not primary.is_down and primary.role == "master"
+
+
 def log_error(state: State, group: Group, node: Node, command: str, reply: Value) -> None:
     """Log `reply` if it is an error, unless it repeats the last error logged for `node`."""
     if isinstance(reply, ErrorReply) and reply.text != node.endpoint.last_error:

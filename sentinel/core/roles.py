@@ -6,7 +6,7 @@ from typing import Final
 
 from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import notify
-from sentinel.core.health import log_error
+from sentinel.core.health import has_healthy_primary, log_error
 from sentinel.core.model import Group, Server
 from sentinel.core.state import State
 
@@ -63,9 +63,7 @@ def repair(state: State, group: Group, server: Server) -> None:
     primary, now, timings = group.primary, state.now, state.timings
     if server is primary or is_alias(server, primary) or follows(state, server, primary):
         return
-    if group.failover or primary.is_down or primary.role != "master":
-        return
-    if now - primary.reported_at >= 2 * timings.info_period:
+    if group.failover or not has_healthy_primary(state, group):
         return
     # Wait first, because this sentinel may be the one that is out of date. A newer configuration
     # may yet arrive, or a failover's leader may still be reconfiguring replicas (parallel-syncs).

@@ -23,6 +23,11 @@ cdef enum:
 cdef uint32_t FLAG_NO_AUTH = F.NO_AUTH
 cdef bytes SPECIAL = b"*?[\\"
 
+# A hello message makes a sentinel log in at the address that it names, and can replace the primary.
+# So publishing one takes the right to run one of these commands, which can replace it anyway.
+FAILOVER_COMMANDS = ("REPLICAOF", "SLAVEOF", "SENTINEL|IS-MASTER-DOWN-BY-ADDR")
+cdef Pattern HELLO_CHANNEL
+
 
 cdef void *allocate(size_t count, size_t size) noexcept:
     cdef void *memory = calloc(count + 1, size)
@@ -49,6 +54,9 @@ cdef inline bint matches(const Pattern *pattern, const char *data, size_t n) noe
     if pattern.kind == PATTERN_TEXT:
         return n == pattern.length and memcmp(data, pattern.data, n) == 0
     return glob_match(pattern.data, pattern.length, data, n, False)
+
+
+compile_pattern(&HELLO_CHANNEL, b"__sentinel__:hello", ACCESS_BOTH)
 
 
 cdef inline bint key_permitted(const Selector *selector, const char *key, size_t n,
@@ -118,6 +126,25 @@ cdef uint32_t refused_channel(const Selector *selector, const CommandSpec *spec,
                                  spec.channels == CHANNELS_PATTERNS):
             return i
     return 0
+
+
+cdef bint is_hello(const CommandSpec *spec, const char *raw, const Span *spans,
+                   uint32_t argc) noexcept nogil:
+    return (spec.channels == CHANNELS_FIRST and argc > 1
+            and matches(&HELLO_CHANNEL, raw + spans[1].offset, spans[1].length))
+
+
+cdef bint may_fail_over(Permissions permissions) noexcept with gil:
+    """Whether any selector allows one of FAILOVER_COMMANDS, with any arguments."""
+    cdef uint32_t i, id
+    commands = permissions.table.table
+    for name in FAILOVER_COMMANDS:
+        if name in commands:
+            id = commands[name].id
+            for i in range(permissions.count):
+                if permissions.selectors[i].commands[id >> 6] >> (id & 63) & 1:
+                    return True
+    return False
 
 
 cdef class Permissions:
@@ -261,6 +288,8 @@ cdef class Permissions:
                 worst = verdict
                 at[0] = index
         free(memory)
+        if worst == PERMITTED and is_hello(spec, raw, spans, argc) and not may_fail_over(self):
+            worst, at[0] = DENIED_CHANNEL, 1
         return worst
 
     # -- for Python

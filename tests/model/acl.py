@@ -26,7 +26,13 @@ def verdict(table: CommandTable, user: User, args: list[bytes]) -> tuple[int, in
     if command.subcommands and len(args) > 1:
         command = table[f"{command.name}|{args[1].decode().upper()}"]
     found = [_by(selector, command, args) for selector in user.selectors]
-    return (PERMITTED, 0) if (PERMITTED, 0) in found else max(found)
+    if (PERMITTED, 0) not in found:
+        return max(found)
+    if "PUBLISH" in command.name and args[1] == b"__sentinel__:hello":
+        needed = 1 << table["REPLICAOF"].id | 1 << table["SLAVEOF"].id
+        if not any(selector.commands & needed for selector in user.selectors):
+            return DENIED_CHANNEL, 1
+    return PERMITTED, 0
 
 
 def _by(selector: Selector, command: Command, args: list[bytes]) -> tuple[int, int]:

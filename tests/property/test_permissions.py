@@ -19,7 +19,7 @@ RULES = Rules(CATALOG)
 DECLARED = [TABLE.by_id[entry.id] for entry in CATALOG.entries.values() if entry.id >= 0]
 COMMANDS = [command for command in DECLARED if not command.subcommands]
 
-WORDS = (b"a", b"b", b"ab", b"a*", b"STORE", b"GET", b"STREAMS", b"1", b"2")
+WORDS = (b"a", b"b", b"ab", b"a*", b"STORE", b"GET", b"STREAMS", b"1", b"2", b"__sentinel__:hello")
 KEYS = st.binary(max_size=3) | st.sampled_from(WORDS)
 PATTERNS = st.text("ab*?[]^-\\", max_size=4).map(str.encode)
 RULE = st.one_of(
