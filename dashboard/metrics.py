@@ -38,6 +38,7 @@ from shardctl.common.status import SERVING, Process, parse_fields, parse_info, p
 from shardctl.diagnosis.checks.reading import Reading
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+SECTIONS: Final = ("everything", "shardlatency", "batching", "slowlog", "health")
 RENAMED: Final = {
     # Clients
     "maxclients": "max_clients",
@@ -220,10 +221,8 @@ class Down(Collector):
 
 @dataclass(frozen=True, slots=True)
 class Extras:
-    """The replies that a scrape needs besides INFO. A field is empty or 0 if its command failed."""
+    """The replies that a scrape needs besides INFO. A field is empty if its command failed."""
 
-    slow_count: int
-    slow: Sequence[Any]  # SLOWLOG GET 1
     spikes: Sequence[Any]  # LATENCY LATEST
     durations: Sequence[Any]  # LATENCY HISTOGRAM
     limits: dict[str, str]  # values of LIMITS
@@ -421,15 +420,15 @@ class Scrape(Collector):
         return family
 
     def _events(self) -> Iterator[Metric]:
-        newest = next(iter(self._extras.slow), None)
-        yield gauge("redis_slowlog_length", "Entries in the slow log.", self._extras.slow_count)
+        number = self._look.number
+        yield gauge("redis_slowlog_length", "Entries in the slow log.", number("slowlog_length"))
         yield gauge(
-            "redis_slowlog_last_id", "ID of the latest slow log entry.", newest[0] if newest else 0
+            "redis_slowlog_last_id", "ID of the latest slow log entry.", number("slowlog_last_id")
         )
         yield gauge(
             "redis_last_slow_execution_duration_seconds",
             "Duration of the latest slow log entry.",
-            newest[2] / 1e6 if newest else 0,
+            number("slowlog_last_duration_usec") / 1e6,
         )
         last = labelled(
             "latency_spike_last", "Unix time of the latest latency spike.", ["event_name"]
@@ -557,7 +556,7 @@ async def scrape(
     try:
         connection = await Connection.open(target, credentials or Credentials())
         try:
-            text = await connection.call("INFO", "everything", "shardlatency", "batching", "health")
+            text = await connection.call("INFO", *SECTIONS)
             look = InfoSample.of(text.decode("utf-8", "backslashreplace"))
             extras = await _extras(connection, in_cluster=look.info.get("cluster_enabled") == "1")
         finally:
@@ -570,10 +569,8 @@ async def scrape(
 
 
 async def _extras(connection: Connection, *, in_cluster: bool) -> Extras:
-    """Fetch the slow log, latency, config and cluster data that INFO lacks. Raises OSError."""
+    """Fetch the latency, config and cluster data that INFO lacks. Raises OSError."""
     questions: list[tuple[Sequence[Word], Any]] = [  # (command, value to use if it fails)
-        (("SLOWLOG", "LEN"), 0),
-        (("SLOWLOG", "GET", 1), []),
         (("LATENCY", "LATEST"), []),
         (("LATENCY", "HISTOGRAM"), []),
         (("CONFIG", "GET", *LIMITS), []),
@@ -581,14 +578,14 @@ async def _extras(connection: Connection, *, in_cluster: bool) -> Extras:
     if in_cluster:
         questions.append((("CLUSTER", "INFO"), b""))
     replies = await connection.pipeline([words for words, _ in questions])
-    length, slow, spikes, durations, limits, *cluster = (
+    spikes, durations, limits, *cluster = (
         otherwise if isinstance(reply, Refusal) else reply
         for reply, (_, otherwise) in zip(replies, questions, strict=True)
     )
     values = [value.decode() for value in limits]
     directives = dict(zip(values[::2], values[1::2], strict=True))
     state = parse_info(b"".join(cluster).decode())
-    return Extras(length, slow, spikes, durations, directives, state)
+    return Extras(spikes, durations, directives, state)
 
 
 def written(collector: Collector) -> bytes:

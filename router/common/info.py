@@ -12,7 +12,7 @@ SECTIONS: Final[tuple[str, ...]] = (
     *("commandstats", "errorstats", "latencystats", "cluster", "keyspace"),
     *("shards", "workers", "router", "slots", "search"),
     *("debug", "batching", "crosskeys", "shardlatency", "commandlatency", "slotstats", "topkeys"),
-    "health",
+    *("slowlog", "health"),
 )
 """All sections, in reply order."""
 HIDDEN: Final = frozenset(SECTIONS[SECTIONS.index("debug") :])

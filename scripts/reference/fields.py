@@ -143,6 +143,11 @@ ALWAYS = {
     "shardlatency": {
         "shardN_latency_usec": "A histogram of non-cumulative `upper bound=calls` buckets."
     },
+    "slowlog": {
+        "slowlog_length": "The number of entries in the slow log.",
+        "slowlog_last_id": "The ID of its latest entry, or 0 if it is empty.",
+        "slowlog_last_duration_usec": "The duration of that entry.",
+    },
     "health": {
         "disk_total_bytes": "The size of the file system of `dir`. The disk fields are "
         "missing while it does not respond.",

@@ -30,7 +30,7 @@ def families(info: str) -> list[Metric]:
     `info` is the INFO reply of a newly started server.
     """
     cluster = dict.fromkeys(CLUSTER_COUNTERS, "0")
-    extras = Extras(0, [], [], [], {"io-threads": "1"}, cluster)
+    extras = Extras([], [], {"io-threads": "1"}, cluster)
     found: dict[str, Metric] = {}
     for link in ((), CONNECTED):
         look = InfoSample.of("\r\n".join((info, *OPTIONAL_FIELDS, *link)))

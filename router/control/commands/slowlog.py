@@ -5,11 +5,9 @@ from __future__ import annotations
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError, wrong_count
 from protocol.introspection.help import help_reply
-from router.config import Config
 from router.control.admin import ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.stats.server_stats import ServerStats
-from sessions.stats.slowlog import Entry
 from shards.arguments.options import int64
 
 ADMIN = F.ADMIN | F.LOADING | F.STALE
@@ -26,23 +24,6 @@ HELP = (
 )
 
 
-async def collect_entries(config: Config, stats: ServerStats) -> list[Entry]:
-    """Merge the slow logs of all processes, newest first. O(N log N) for N entries"""
-    workers, shards = await stats.fanout.ask_both({"op": "slowlog"})
-    clients: dict[int, tuple[str, bytes]] = {}
-    entries: list[Entry] = list(stats.monitor.entries)
-    for answer in (*workers, *shards):
-        if answer:
-            clients.update(answer.get("clients", {}))
-            entries += answer["entries"]
-    entries.sort(key=lambda entry: entry[0], reverse=True)
-    del entries[config["slowlog-max-len"] :]
-    return [
-        [*entry[:5], *clients[entry[4]]] if not entry[5] and entry[4] in clients else entry
-        for entry in entries
-    ]
-
-
 @admin_command(
     "SLOWLOG|GET",
     arity=-2,
@@ -50,14 +31,14 @@ async def collect_entries(config: Config, stats: ServerStats) -> list[Entry]:
     request=Request.ALL_NODES,
     tips=("request_policy:all_nodes", "nondeterministic_output"),
 )
-async def slowlog_get(call: Call, config: Config, stats: ServerStats) -> None:
+async def slowlog_get(call: Call, stats: ServerStats) -> None:
     """Show the newest slow commands."""
     if len(call.args) > 3:
         raise wrong_count(b"slowlog|get")
     count = int64(call.args[2], BAD_COUNT) if len(call.args) == 3 else COUNT_DEFAULT
     if count < -1:
         raise CommandError(BAD_COUNT)
-    entries = await collect_entries(config, stats)
+    entries = await stats.slow_entries()
     if count >= 0:
         entries = entries[:count]
     write_value(call.reply, [[*entry[:4], *entry[5:]] for entry in entries])  # omit the client ID
@@ -71,9 +52,9 @@ async def slowlog_get(call: Call, config: Config, stats: ServerStats) -> None:
     response=Response.AGG_SUM,
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )
-async def slowlog_len(call: Call, config: Config, stats: ServerStats) -> None:
+async def slowlog_len(call: Call, stats: ServerStats) -> None:
     """Return the number of entries in the slow log."""
-    call.reply.integer(len(await collect_entries(config, stats)))
+    call.reply.integer(len(await stats.slow_entries()))
 
 
 @admin_command("SLOWLOG|RESET", arity=2, flags=ADMIN, **ALL_NODES)

@@ -187,6 +187,16 @@ def batching(figures: Figures) -> Fields:
     ]
 
 
+def slowlog(figures: Figures) -> Fields:
+    """Return the slow log's gauges, for users who may not see its arguments."""
+    number, _, microseconds, *_ = figures.slow[0] if figures.slow else (0, 0, 0)
+    return [
+        ("slowlog_length", len(figures.slow)),
+        ("slowlog_last_id", number),
+        ("slowlog_last_duration_usec", microseconds),
+    ]
+
+
 def debug(figures: Figures, stats: ServerStats) -> Fields:
     """Return the fields of INFO debug: event loop statistics for the server's developers."""
     # The router counts as one command per cycle, if it has run any.

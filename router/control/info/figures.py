@@ -13,6 +13,7 @@ from router.control.replication.role import Replication
 from router.control.stats.samples import Freshness
 from router.control.stats.server_stats import ServerStats
 from router.control.stats.stats import Histogram, SurveyFigures
+from sessions.stats.slowlog import Entry
 
 TIMED: Final = frozenset({"latencystats", "commandlatency"})
 SURVEYED: Final = frozenset({"slotstats", "topkeys"})
@@ -41,6 +42,7 @@ class Figures:
     names_keys: bool = True  # whether the reader may see text from key names
     queue_waits: list[float | None] = field(default_factory=list)  # seconds, for commandlatency
     disk: Fields = field(default_factory=list)  # for health
+    slow: list[Entry] = field(default_factory=list)  # for slowlog, newest first
     clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
 
     def __post_init__(self) -> None:
@@ -105,6 +107,8 @@ async def collect(
         stats, workers, shards, dict(by_command), node, times, surveys, status, replicator
     )
     figures.worker_answers, figures.queue_waits = worker_answers, waits
+    if "slowlog" in chosen:
+        figures.slow = await stats.slow_entries()
     if "health" in chosen:
         figures.disk = await disk_fields()
     return figures

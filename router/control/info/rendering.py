@@ -57,6 +57,7 @@ SECTIONS: Final[dict[str, Section]] = {
     "commandlatency": activity.commandlatency,
     "slotstats": keys.slotstats,
     "topkeys": keys.topkeys,
+    "slowlog": activity.slowlog,
     "health": health.health,
 }
 

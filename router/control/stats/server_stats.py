@@ -22,7 +22,7 @@ from router.control.stats.stats import Histogram, merged_histograms
 from router.control.supervisor.child import Child
 from router.control.supervisor.fanout import Fanout
 from sessions.acl.denials import Denials
-from sessions.stats.slowlog import DIRECTIVES, Monitor
+from sessions.stats.slowlog import DIRECTIVES, Entry, Monitor
 
 SAMPLES: Final = 16
 SAMPLE_SECONDS: Final = 0.1
@@ -93,6 +93,21 @@ class ServerStats:
         entries = [*self.monitor.entries, *(answer["entries"] if answer else ())]
         self.monitor.entries.clear()
         self.monitor.entries.extend(sorted(entries, key=lambda entry: entry[0]))
+
+    async def slow_entries(self) -> list[Entry]:
+        """Merge the slow logs of all processes, newest first. O(N log N) for N entries"""
+        workers, shards = await self.fanout.ask_both({"op": "slowlog"})
+        clients: dict[int, tuple[str, bytes]] = {}
+        entries: list[Entry] = list(self.monitor.entries)
+        for answer in (*workers, *shards):
+            if answer:
+                clients.update(answer.get("clients", {}))
+                entries += answer["entries"]
+        entries.sort(key=lambda entry: entry[0], reverse=True)
+        return [
+            [*entry[:5], *clients[entry[4]]] if not entry[5] and entry[4] in clients else entry
+            for entry in entries[: self.monitor.entries.maxlen]
+        ]
 
     async def sample(self) -> None:
         """Sample the per-second rates and peak memory for INFO several times a second, forever.
