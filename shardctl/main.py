@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 from typing import Any
 
 import click
 
+from actors.system.umask import set_private_umask
 from protocol.client.redaction import without_user_info
 from protocol.version import SHARDIS_VERSION
 from shardctl.assess.command import assess
@@ -49,13 +51,15 @@ def _redacting() -> Iterator[None]:
 
 
 class Commands(click.Group):
-    """Keeps the password of a misplaced URL out of every error, including Click's own."""
+    """Keeps files private, and a misplaced URL's password out of all errors, even Click's own."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         with _redacting():
             return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
+        umask = set_private_umask()
+        ctx.call_on_close(lambda: os.umask(umask))
         with _redacting():
             return super().invoke(ctx)
 

@@ -45,12 +45,21 @@ def exit_on_sigterm(code: int) -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 
+def protect_image_files() -> None:
+    """In an image, replace Docker's default umask, even if the command bypasses the entrypoint."""
+    from actors.system.umask import set_private_umask
+
+    if "SHARDIS_IMAGE_FLAVOR" in os.environ and (umask := set_private_umask()) != 0o022:
+        os.umask(umask)
+
+
 def server() -> int:
     """Run shardis-server, and return the exit code."""
     if "--sentinel" in sys.argv[1:]:
         return sentinel()
     exit_on_sigterm(0)
     find_modules()
+    protect_image_files()
     from router.main import main
 
     return main()
@@ -60,6 +69,7 @@ def sentinel() -> int:
     """Run shardis-sentinel, and return the exit code."""
     exit_on_sigterm(0)
     find_modules()
+    protect_image_files()
     from sentinel.main import main
 
     return main()

@@ -76,7 +76,7 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["answers"]
 # redis-server. The default numbers of shards and workers follow the container's CPU limit.
 ENTRYPOINT ["entrypoint"]
 
-# Replaces the Redis image in an existing service. It starts as root, hands the volume over to user
+# Replaces the Redis image in an existing service. It starts as root, hands its files over to user
 # 999, and has that image's defaults.
 FROM runtime AS drop-in
 ENV SHARDIS_IMAGE_FLAVOR=drop-in

@@ -47,6 +47,8 @@ spec:
       containers:
         - name: shardis
           image: shardis # build deploy/docker/Dockerfile and push it to your registry
+          env:
+            - {name: SHARDIS_UMASK, value: "027"} # the fsGroup may read the files
           ports:
             - {name: redis, containerPort: 6379}
           resources:

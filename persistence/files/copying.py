@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import logging
 import os
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,10 +18,9 @@ logger = logging.getLogger("shardis")
 
 
 def clone_file(source: Path, target: Path) -> None:
-    """Copy a file and its mode, as a reflink if the file system can. Raises OSError."""
-    with source.open("rb") as old, target.open("xb") as new:
-        with contextlib.suppress(OSError):  # some file systems have no modes
-            shutil.copymode(source, target)
+    """Copy a file and its mode, less the umask, as a reflink if possible. Raises OSError."""
+    create = partial(os.open, mode=source.stat().st_mode & 0o666)
+    with source.open("rb") as old, open(target, "xb", opener=create) as new:
         try:
             fcntl.ioctl(new, FICLONE, old.fileno())
         except OSError:

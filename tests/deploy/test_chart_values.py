@@ -58,3 +58,7 @@ def test_a_packaged_chart_names_the_image_of_its_release(tmp_path):
     (package,) = tmp_path.glob("*.tgz")
     images = set(re.findall(r'image: "(.*)"', render(source=package)))
     assert images == {f"registry.test:5000/shardis:{SHARDIS_VERSION}"}
+
+
+def test_the_backup_stays_readable_through_the_fs_group():
+    assert '{name: SHARDIS_UMASK, value: "027"}' in render("--show-only", "templates/backup.yaml")

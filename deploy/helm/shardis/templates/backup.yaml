@@ -44,6 +44,7 @@ spec:
             {{- end }}
           env:
             {{- include "shardis.passwordEnv" . | nindent 12 }}
+            - {name: SHARDIS_UMASK, value: "027"}  # other pods read the backup through fsGroup
             - {name: SHARDCTL_HOST, value: {{ include "shardis.host" . }}}
           {{- with $backup.existingSecret }}
           envFrom:
