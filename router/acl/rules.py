@@ -185,6 +185,21 @@ class Selector:
         ]
         self.rules.append(sign + rule)
 
+    def covers(self, other: Selector, catalog: Catalog) -> bool:
+        """Whether this selector surely allows all that `other` does. Patterns must be equal."""
+        has_keys = self.all_keys or (
+            not other.all_keys
+            and all(not access & ~self.keys.get(key, 0) for key, access in other.keys.items())
+        )
+        has_channels = self.all_channels or (
+            not other.all_channels and other.channels.keys() <= self.channels.keys()
+        )
+        has_firsts = all(
+            self.commands & catalog.bits_of([name]) or set(words) <= set(self.firsts.get(name, ()))
+            for name, words in other.firsts.items()
+        )
+        return has_keys and has_channels and has_firsts and not other.commands & ~self.commands
+
     # Descriptions
 
     def describe_commands(self) -> bytes:

@@ -308,3 +308,38 @@ def test_files_that_switch_to_cache_databases_retire_the_old_policy(fleet):
     for one in order:
         assert one.ask("CONFIG GET maxmemory-policy")[1] == "noeviction"
         assert one.ask("CONFIG GET cache-databases")[1] == "allkeys-lru 1"
+
+
+def test_files_revoke_and_no_outdated_file_undoes_that(fleet):
+    def start_with(server, text, *, is_wiped):
+        server.process.terminate()
+        server.process.wait(120)
+        if is_wiped:
+            wipe(server)
+        server.file.write_text(text)
+        restart(group, server)
+
+    def logins(name):
+        return [logs_in(one, name, "p") for one in order]
+
+    lines = "user guest on >p", "user former on >p"
+    group = Group(fleet, lines=[(*ON, "handover-on-sigterm yes", *lines)] * 3)
+    order = settle(group)[::-1]
+    outdated = {one: one.file.read_text() for one in order}
+    assert order[0].ask("ACL SETUSER guest +get") == "OK"
+    stored = order[0].directory / SHARED_FILE
+    group.until(lambda: "filed guest" in stored.read_text())
+    start_with(order[0], outdated[order[0]].replace(lines[1], ""), is_wiped=False)
+    assert logins("former") == [False] * 3
+    for one in order:
+        settle(group)
+        start_with(one, outdated[one].replace("\n".join(lines), ""), is_wiped=True)
+    group.until(lambda: logins("guest") == [False] * 3)
+    for is_wiped in False, True:
+        settle(group)
+        start_with(order[1], outdated[order[1]], is_wiped=is_wiped)
+        assert logins("guest") == logins("former") == [False] * 3
+    settle(group)
+    group.until(lambda: "revoked grant for user 'former', user 'guest'" in doctor(order[1]))
+    assert order[2].ask("ACL SETUSER guest on >p") == "OK"
+    assert logins("guest") == [True] * 3

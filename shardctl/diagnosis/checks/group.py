@@ -85,7 +85,7 @@ def sync_guarantee(reading: Reading) -> Iterator[Finding]:
 
 @check("drift")
 def drift(reading: Reading) -> Iterator[Finding]:
-    """The members differ in users or settings, or a file has a revoked password"""
+    """The members differ in users or settings, or a file has a revoked grant"""
     for text in with_prefix(reading.info, "shared_config_drift").values():
         if " differs in " in text:
             remedy = (
@@ -101,9 +101,10 @@ def drift(reading: Reading) -> Iterator[Finding]:
         yield risk(f"The group's configuration has drifted: {text}.", remedy)
     if users := reading.info.get("shared_config_stale_file"):
         yield advice(
-            f"When this member last read its files, they had a revoked password for {users}.",
+            f"When this member last read its files, they had a revoked grant for {users}.",
             "It is ignored, unless all members lose their data directories. Run CONFIG REWRITE or "
-            "ACL SAVE, or edit the files, which clears this warning at the next start.",
+            "ACL SAVE, or edit the files, which clears this warning at the next start. To grant it "
+            "again, use ACL SETUSER or ACL LOAD.",
         )
 
 

@@ -13,6 +13,9 @@ merge. This module does no I/O. The keys and their values are:
                       without entries does not exist
     retired SUBJECT   a hash of the subject's entries. While it matches, members ignore those
                       entries and follow their files (see local_values.py)
+    filed NAME FACET  no value. A member's files have had this property (see revocations.py)
+    withdrawn NAME FACET HASH
+                      no value. A command has restricted the property that a file had, by its hash
     settled           no value. All servers have stored the changes up to its timestamp
 """
 
@@ -30,6 +33,8 @@ SCRIPT: Final = "script "
 FLUSH: Final = "flush"
 ACL_LOAD: Final = "acl-load"
 RETIRED: Final = "retired "
+FILED: Final = "filed "
+WITHDRAWN: Final = "withdrawn "
 SETTLED: Final = "settled"
 
 REMOVED: Final = "~"
@@ -172,11 +177,14 @@ class Ledger:
         if key not in self.entries:
             self.entries[key], self._digest = Entry(WEAK, value), ""
 
+    def keep_later(self, key: str, entry: Entry) -> None:
+        if key not in self.entries or entry > self.entries[key]:
+            self.entries[key], self._digest = entry, ""
+            self.highest = max(self.highest, entry.stamp)
+
     def merge(self, entries: Mapping[str, Entry]) -> None:
         for key, entry in entries.items():
-            if key not in self.entries or entry > self.entries[key]:
-                self.entries[key], self._digest = entry, ""
-                self.highest = max(self.highest, entry.stamp)
+            self.keep_later(key, entry)
         self.trim()
 
     def newest_first(self, prefix: str) -> list[tuple[str, Entry]]:

@@ -4,6 +4,7 @@
 2. A value that differs from what the member last read or wrote in its files is *local*. It
    overrides the ledger on that member, until the ledger has a newer entry for its subject.
 3. Once a local value is in every member's files, it *retires* the command that it overrides.
+4. Neither an edit nor a retirement undoes a revocation (revocations.py).
 
 A *subject* is "set DIRECTIVE", "user NAME", or LOGIN for masteruser and masterauth together. A
 local value is dated by the ledger on the member's own volume. After an old volume is restored,
@@ -88,25 +89,25 @@ def after_reading(files: View, stored: Record, ledger: Ledger) -> dict[str, Loca
         (key, one.value) for key, one in in_order if one.stamp != WEAK or key.startswith(USER)
     )
     local = dict(stored.local)
-    for subject, entries in _entries_of(ledger, edited).items():
+    for subject, entries in entries_of(ledger, edited).items():
         if (unset := _unset(subject)) is None:
             continue  # a directive of another release
         before, value = old.get(subject, unset), new.get(subject, unset)
         earlier = local.pop(subject, None)
-        is_commanded = _is_commanded(subject, entries)
-        shared = known.get(subject, unset if is_commanded else before)
+        has_command = _is_commanded(subject, entries)
+        shared = known.get(subject, unset if has_command else before)
         shared = earlier.shared if earlier else shared
-        if subject.startswith(USER) and is_commanded:
+        if subject.startswith(USER) and has_command:
             texts = earlier.value if earlier else shared, before, value
             value = user_text(users.with_edit(*map(json.loads, texts)))
-        if value != shared or is_commanded:  # an edit that repeats a command can retire it
+        if value != shared or has_command:  # an edit that repeats a command can retire it
             local[subject] = Local(value, shared, _latest(entries))
     return local
 
 
 def superseded(local: Mapping[str, Local], ledger: Ledger) -> list[str]:
     """Return the subjects in `local` that the group has set or retired since. O(ledger)"""
-    found = _entries_of(ledger, local)
+    found = entries_of(ledger, local)
     return [one for one, entries in found.items() if _latest(entries) > local[one].stamp]
 
 
@@ -117,7 +118,7 @@ def retired(ledger: Ledger) -> set[str]:
         for key, (stamp, _) in ledger.entries.items()
         if key.startswith(RETIRED) or WEAK < stamp < COMMAND_STAMP_MIN
     )
-    found = _entries_of(ledger, (one for one in candidates if _unset(one) is not None))
+    found = entries_of(ledger, (one for one in candidates if _unset(one) is not None))
     return {one for one, entries in found.items() if not _is_commanded(one, entries)}
 
 
@@ -134,8 +135,8 @@ def agree(ledger: Ledger, subject: str, local: Local, *, is_in_files: bool) -> N
     If it is not in all their files, part of a command still applies, such as the revocation of a
     password that the files list. That command's entry is then amended instead of retired.
     """
-    entries = _entries_of(ledger, [subject])[subject]
-    is_commanded = _is_commanded(subject, entries)
+    entries = entries_of(ledger, [subject])[subject]
+    has_command = _is_commanded(subject, entries)
     # Without a clock, the entries get the earliest possible timestamps, so a command that is in
     # flight on another member wins.
     draft = Ledger(lambda: 0, entries)
@@ -148,15 +149,20 @@ def agree(ledger: Ledger, subject: str, local: Local, *, is_in_files: bool) -> N
         name, facets = subject.removeprefix(USER), map(json.loads, (local.shared, local.value))
         known = users.users_in(draft).get(name, {})
         users.record_change(draft, name, known, *facets, is_in_file=True)
-    if is_in_files or not is_commanded:
+    if is_in_files or not has_command:
         draft.trim()
         draft.put(RETIRED + subject, fingerprint(_changes(draft.entries)))
     ledger.merge(draft.entries)
 
 
+def is_commanded(ledger: Ledger, subject: str) -> bool:
+    """Whether a command applies to `subject`. O(ledger)"""
+    return _is_commanded(subject, entries_of(ledger, [subject])[subject])
+
+
 def rebase_user(ledger: Ledger, name: str, facets: users.Facets) -> users.Facets:
     """Replace a retired user's entries with `facets`, as the base for a command. Return them."""
-    entries = _entries_of(ledger, [USER + name])[USER + name]
+    entries = entries_of(ledger, [USER + name])[USER + name]
     known = users.by_user((key, one.value) for key, one in entries.items()).get(name, {})
     base, stamp = dict.fromkeys(known, REMOVED) | facets, _latest(entries) + 1
     ledger.merge({users.key_of(name, facet): Entry(stamp, x) for facet, x in base.items()})
@@ -182,7 +188,7 @@ def by_subject(items: Iterable[tuple[str, str]]) -> dict[str, str]:
     return values | {USER + name: user_text(users.effective(one)) for name, one in found.items()}
 
 
-def _entries_of(ledger: Ledger, subjects: Iterable[str]) -> dict[str, Entries]:
+def entries_of(ledger: Ledger, subjects: Iterable[str]) -> dict[str, Entries]:
     """Return the entries that concern each subject. ACL LOAD concerns every user."""
     found = {one: ledger.select([ACL_LOAD] * one.startswith(USER)) for one in subjects}
     for key, entry in ledger.entries.items() if found else ():

@@ -11,7 +11,8 @@ exchanging JSON objects in SHARDIS SHARE commands:
 Servers with equal ledgers can still differ, for example if one of them cannot apply a setting. So
 step 1 also compares the users and settings in effect, called the `view`. If only the views differ,
 the peer replies with its own, and we report the differences in INFO. It also carries the `claims`
-(claims.py), and asks which of our `edited` values the peer has `in_files` (local_values.py).
+(claims.py), and asks which of our `edited` values the peer has `in_files` (local_values.py). If
+the users in the peer's `files` are not those in ours, it lists them (revocations.py).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from router.control.group.shared_config.ledger import (
     parse_entries,
 )
 from router.control.group.shared_config.origin import Origin
+from router.control.group.shared_config.record import View, is_view
 from router.control.group.shared_config.state import SharedState
 
 FIELD: Final = "shared_config"
@@ -75,6 +77,7 @@ class Peer:
     differences: list[str] = field(default_factory=list)  # users and settings that differ from ours
     # The ledger digest that both sides had, the peer's view, and which of our edits its files have.
     view: tuple[str, dict[str, str], set[str]] | None = None
+    files: View | None = None  # the users in its files, as of `view`; 0.10.0 does not tell
     claims: Known = field(default_factory=dict)  # as of round `answered`
     task: asyncio.Task[None] | None = None
 
@@ -226,9 +229,12 @@ class Peers:
         state, ledger = self._state, self._state.ledger
         digest, view, was_changing = ledger.digest, state.view(), self._is_changing()
         own = {self._claims.id: self._claims.own}
+        files, hashes = (
+            state.file_users,
+            {"view": fingerprint(view), "files": state.file_users_hash},
+        )
         reply = await self._share(
-            peer,
-            {"digest": digest, "view": fingerprint(view), "claims": own, "edited": [*state.local]},
+            peer, {"digest": digest, "claims": own, "edited": [*state.local], **hashes}
         )
         claims = parse_claims(reply.get("claims", {}))  # 0.4.0 has none
         peer.is_primary, peer.link = bool(reply["is_primary"]), str(reply["link"])
@@ -244,6 +250,10 @@ class Peers:
             keys.update(key for key in view.keys() & theirs.keys() if view[key] != theirs[key])
             # Each member may have a login of its own.
             peer.differences = sorted(keys - {LOGIN})
+            listed = dict(reply.get("files") or {})
+            if not is_view(listed):
+                raise ValueError("invalid users")
+            peer.files = (listed or files) if "files" in reply else None
             peer.view = digest, theirs, set(reply.get("in_files", ()))  # 0.6.0 does not tell
         peer.claims = claims  # only now do we have the changes of those that were released
         return bool(reply["is_stored"])

@@ -6,7 +6,7 @@ It also records what the server last saw in its own config and ACL files, to det
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -67,7 +67,7 @@ class Record:
                 "at_start": dict(at_start),
                 "current": dict(current),
                 "writing": dict() | None as writing,
-            } if all(map(_is_view, (at_start, current, writing or {}))):
+            } if all(map(is_view, (at_start, current, writing or {}))):
                 # Earlier releases rewrote regenerated files too, and 0.4.0, which has no checksum,
                 # did so at each failover. The original file is no edit then.
                 if "local" not in fields and (is_regenerated or "checksum" not in fields):
@@ -85,7 +85,7 @@ def _parse_local(data: object) -> dict[str, Local]:
     return {subject: Local(*one) for subject, one in data.items()}
 
 
-def _is_view(view: dict[str, object]) -> bool:
+def is_view(view: Mapping[str, object]) -> bool:
     return all(is_valid_key(key) and isinstance(value, str) for key, value in view.items())
 
 

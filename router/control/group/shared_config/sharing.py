@@ -181,6 +181,8 @@ class Sharing:
             logger.warning(
                 "The edited files apply to this member alone: %s", labels(state.overrides)
             )
+        if stale := labels(USER + name for name in state.stale_users):
+            logger.warning("The files' revoked grants to %s are ignored", stale)
         apply_diagnosis(config.values)
         await self._store()
 
@@ -239,7 +241,7 @@ class Sharing:
             while True:
                 if self._has_role and not self._joined_in:
                     self._joined_in, next_round = self.peers.round + 1, 0.0
-                if self._retire_agreed():
+                if self._follow_files():
                     next_round = 0.0
                 if listed := self._config["sentinel-servers"]:  # a member may have been replaced
                     self.peers.set_addresses(endpoints_of(listed))
@@ -267,13 +269,18 @@ class Sharing:
             for task in self._tasks:
                 task.cancel()
 
-    def _retire_agreed(self) -> bool:
-        """End the local values that all members have. Return whether there were any."""
+    def _follow_files(self) -> bool:
+        """Act on what all members' files agree on. Return whether the ledger has changed."""
         state, members = self.state, self._members
-        if not (state.local and members and self._is_informed) or self._changes:
+        if not (members and self._is_informed) or self._changes:
             return False
         views = [one.view[1:] for one in members if one.view and one.view[0] == state.ledger.digest]
-        return len(views) == len(members) and state.retire_agreed(views)
+        if len(views) < len(members):
+            return False
+        if state.local and state.retire_agreed(views):
+            return True
+        files = [one.files for one in members if one.files is not None]
+        return len(files) == len(members) and state.compare_files(files)
 
     async def _discover(self) -> None:
         while True:
@@ -691,6 +698,8 @@ class Sharing:
             reply["index"] = state.ledger.index()
         elif "view" in request and request["view"] != fingerprint(view := state.view()):
             reply["view"] = view
+        if "files" in request and "index" not in reply:
+            reply["files"] = state.file_users if request["files"] != state.file_users_hash else None
         reply["in_files"] = state.matching_files(edited)
         reply["is_primary"] = self._replication.primary is None and self._is_informed
         reply["link"] = self._replication.replicator.status.link.local_address

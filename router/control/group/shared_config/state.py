@@ -30,13 +30,15 @@ from router.control.group.shared_config.ledger import (
     SETTING,
     USER,
     WEAK,
+    WITHDRAWN,
     Entries,
     Entry,
     Ledger,
     fingerprint,
 )
 from router.control.group.shared_config.local_values import SETTINGS, login_entry, view_of
-from router.control.group.shared_config.record import Record
+from router.control.group.shared_config.record import Record, View
+from router.control.group.shared_config.revocations import Revocations
 from router.control.lifecycle.runtime_state import as_text
 
 Login = tuple[str, str]
@@ -74,9 +76,14 @@ class SharedState:
         self._acl = acl
         self.ledger = Ledger(clock, stored.entries if stored else {})
         self.due = Due()
+        self._revoked = Revocations(self.ledger, acl.rules)
         files = view_of(config.loaded, acl.loaded)
+        if stored:
+            self._delete_removed(files, stored)
         self.local = local_values.after_reading(files, stored, self.ledger) if stored else {}
         self.record = Record(monitors_of(config), {}, files, None, self.local)
+        self._note_file_users()
+        self._compared: object = None  # what `compare_files` has last seen
         self.revocations = 0  # how many changes on this server may have invalidated a login
         self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
@@ -92,8 +99,55 @@ class SharedState:
         self.due.flush = False
         for subject, one in self.local.items():
             self._note_due(subject, one.value)
+        self._review_users(self._retired)
 
     # The config and ACL files
+
+    def _delete_removed(self, files: View, stored: Record) -> None:
+        # Until all files have another masteruser, the other members still need the old one.
+        in_file = {key: Entry(WEAK, text) for key, text in stored.current.items()}
+        spared = {_user_of(one) for one, _ in _logins_in(in_file | self.ledger.entries)}
+        if names := self._revoked.delete_removed(files, stored, spared):
+            subjects = labels(USER + name for name in names)
+            logger.warning("The files no longer have %s: deleted on all members", subjects)
+
+    def _note_file_users(self) -> None:
+        files = self.record.current
+        self.file_users = {key: text for key, text in files.items() if key.startswith(USER)}
+        self.file_users_hash = fingerprint(self.file_users)
+
+    def compare_files(self, others: Sequence[View]) -> bool:
+        """Revoke what has left every member's files. Return whether the ledger has changed.
+
+        `others` has each other member's `file_users`, taken while its ledger was equal to this one.
+        """
+        files, digest = [self.file_users, *others], self.ledger.digest
+        if self._compared == (digest, files):
+            return False
+        self._compared = digest, files
+        logins = self.login, *self._commanded_logins()[:1]
+        needed = {(_user_of(one), f"#{hashed(bytes_of(one[1])).decode()}") for one in logins}
+        names = self._revoked.compare_files(files, needed)
+        if subjects := [USER + name for name in names]:
+            logger.info("All members' files have changed %s", labels(subjects))
+            self._review_users(subjects)
+            self._refresh()
+        return self.ledger.digest != digest
+
+    def _review_users(self, keys: Iterable[str]) -> None:
+        """Recheck the users that these keys or subjects name, even if they follow the files."""
+        if names := {key.split(" ")[1] for key in keys if key.startswith((USER, WITHDRAWN))}:
+            self.due.users |= names
+            self.due.login = True
+
+    def _admitted(self, texts: Mapping[str, str]) -> dict[str, str]:
+        """Return the files' values of these subjects, without the grants that are revoked."""
+        names = [one.removeprefix(USER) for one in texts if one.startswith(USER)]
+        known, admitted = users.users_in(self.ledger) if names else {}, dict(texts)
+        for name in known.keys() & names:
+            facets = self._revoked.admitted(name, json.loads(texts[USER + name]), known[name])
+            admitted[USER + name] = local_values.user_text(facets)
+        return admitted
 
     def _users_in_files(self) -> set[str]:
         return set(users.by_user(self.record.current.items()))
@@ -179,6 +233,7 @@ class SharedState:
     def note_reading(self) -> None:
         """Like `note_files`, but a CONFIG REWRITE or ACL SAVE may be in flight."""
         self.record.current, self._view = view_of(self._config.loaded, self._acl.loaded), None
+        self._note_file_users()
 
     def record_load(self) -> None:
         """After ACL LOAD, make this server's users the only ones on every member."""
@@ -189,18 +244,6 @@ class SharedState:
         self.ledger.put(ACL_LOAD, "")
         self._refresh(is_in_effect=True)
         self.note_files()
-
-    def _revoked_in(self, definitions: Mapping[bytes, Sequence[str]]) -> list[str]:
-        """Return the users to whom `definitions` gives a password that the sentinel group revoked.
-
-        `definitions` maps each username to its ACL rules.
-        """
-        known = self._commanded_users()
-        return [
-            name
-            for name, definition in sorted((text_of(a), b) for a, b in definitions.items())
-            if users.has_revoked(known.get(name, {}), definition)
-        ]
 
     def encode(self) -> str:
         return self.record.encode(self.ledger.encode().decode())
@@ -217,6 +260,7 @@ class SharedState:
         prefix = users.key_of(text_of(changed[0]), "") if len(changed) == 1 else USER
         entries = self.ledger.entries.items()
         known = users.by_user((key, one.value) for key, one in entries if key.startswith(prefix))
+        marks = self._revoked.marks()
         for raw in changed:
             name, before = text_of(raw), users.facets_of(self._definitions.pop(raw, None))
             if raw in acl.users:
@@ -225,6 +269,7 @@ class SharedState:
             self.revocations += users.loses_access(before, after)
             if local := self.local.get(USER + name):
                 before = json.loads(local.shared)
+            self._revoked.note_command(name, before, after, self.file_users, marks.get(name, ()))
             if USER + name in self._retired:
                 known[name] = local_values.rebase_user(self.ledger, name, before)
             users.record_change(
@@ -265,6 +310,7 @@ class SharedState:
                 if value == EXPENDABLE and key.startswith(USER) and key.split(" ")[1] in in_files:
                     entries[key] = Entry(stamp + 1, REMOVED)
             self.ledger.merge(entries)
+            self._review_users(entries)
             self._refresh()
 
     def _refresh(self, *, is_in_effect: bool = False) -> None:
@@ -276,6 +322,10 @@ class SharedState:
         for subject in ended:
             del self.local[subject]
         adopted, self._adopted, self._view = self._adopted, local_values.in_force(self.ledger), None
+        values = self._admitted({subject: one.value for subject, one in self.local.items()})
+        shared = self._admitted({subject: one.shared for subject, one in self.local.items()})
+        for subject, one in self.local.items():
+            self.local[subject] = one._replace(value=values[subject], shared=shared[subject])
         if is_in_effect:
             return
         for subject, value in self._in_files(self._retired - retired.difference(ended)).items():
@@ -310,7 +360,8 @@ class SharedState:
         due, messages = self.due, []
         if due.users:
             known = self._commanded_users()
-            files = self._in_files(self._retired.intersection(USER + name for name in due.users))
+            retired = self._retired.intersection(USER + name for name in due.users)
+            files = self._admitted(self._in_files(retired))
             for name in due.users:
                 if local := self.local.get(USER + name):
                     known[name] = json.loads(local.value)
@@ -323,11 +374,12 @@ class SharedState:
             due.users, self._view = set(), None
         if due.login:
             due.login = False
-            shared = [one for one, stamp in _logins_in(self._adopted) if stamp != WEAK]
+            shared = self._commanded_logins()
             if LOGIN in self._retired:
                 shared = [tuple(json.loads(self._in_files([LOGIN])[LOGIN]))]
             if local := self.local.get(LOGIN):
                 shared.insert(0, tuple(json.loads(local.value)))
+            shared += self.logins()  # the files' login may be revoked, or the only one that is not
             if login := next(filter(self.accepts, shared), None):
                 due.settings |= zip(scopes.LOGIN, login, strict=True)
         if not messages:
@@ -388,6 +440,9 @@ class SharedState:
     def login(self) -> Login:
         return self._config["masteruser"], self._config["masterauth"]
 
+    def _commanded_logins(self) -> list[Login]:
+        return [one for one, stamp in _logins_in(self._adopted) if stamp != WEAK]
+
     def accepts(self, login: Login) -> bool:
         name, password = login
         user = self._acl.users.get(bytes_of(_user_of(login)))
@@ -430,8 +485,12 @@ class SharedState:
                 for one in map(tuple, definitions.values())
             }
             self._view = {USER + text_of(name): hashes[tuple(x)] for name, x in definitions.items()}
-            stale = self._revoked_in(self._acl.loaded)
-            self._stale_users = [name for name in stale if USER + name not in self.local]
+            known, files = users.users_in(self.ledger), users.by_user(self.file_users.items())
+            self._stale_users = [
+                name
+                for name in sorted(known.keys() & files.keys())
+                if self._revoked.admitted(name, files[name], known[name]) != files[name]
+            ]
         names = SETTINGS | scopes.COMPARED
         settings = {SETTING + name: self._setting_hash(name) for name in names}
         return self._view | settings | {LOGIN: fingerprint(self.login)}
@@ -444,7 +503,7 @@ class SharedState:
 
     @property
     def stale_users(self) -> list[str]:
-        """The users for whom this server's config or ACL file still lists a revoked password."""
+        """The users for whom this server's config or ACL file still has a revoked grant."""
         if self._view is None:
             self.view()
         return self._stale_users

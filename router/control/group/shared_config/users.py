@@ -93,10 +93,6 @@ def users_in(ledger: Ledger) -> dict[str, Facets]:
     return by_user((key, entry.value) for key, entry in ledger.entries.items())
 
 
-def has_revoked(known: Facets, facets: Iterable[str]) -> bool:
-    return any(is_credential(facet) and known.get(facet) == REMOVED for facet in facets)
-
-
 def loses_access(before: Facets, after: Facets) -> bool:
     """Whether a user's change from `before` to `after` may invalidate an existing login.
 

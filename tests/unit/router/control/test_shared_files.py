@@ -49,16 +49,17 @@ def test_what_a_deployment_adds_goes_with_the_files(members, command):
     assert guests(members) == {(False, 0)}
 
 
-def test_a_command_outlives_the_machines_unless_all_files_agree(members):
+@pytest.mark.parametrize("is_in_a_file", [False, True])
+def test_a_command_outlives_the_machines_unless_the_files_take_over(members, is_in_a_file):
     members[0].set_user("guest", "on >g")
     members[0].set("timeout", "7")
     settle(*members)
     for one in members[:2]:
-        one.restart(GUEST)
+        one.restart(GUEST if is_in_a_file else FILE + "timeout 7\n")
         settle(*members)
         assert not one.state.overrides
     replace_machines(members, FILE)
-    assert guests(members) == {(True, 7)}
+    assert guests(members) == {(not is_in_a_file, 7)}
 
 
 def test_a_revocation_stays_while_one_file_has_the_password(members):
@@ -109,9 +110,9 @@ def test_the_values_that_0_6_0_took_from_files_are_ignored(members):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_without_commands_a_member_is_what_its_file_says(members, seed):
+def test_without_commands_and_revocations_a_member_is_what_its_file_says(members, seed):
     rng = random.Random(seed)
-    texts = FILE, GUEST, GUEST.replace("old", "new").replace(">g", ">h"), "hz 30"
+    texts = FILE, FILE + "timeout 7", FILE.replace("+get", "+set"), FILE.replace(" on ", " off ")
     views = {text: Member("d", text).state.view() for text in texts}
     for _ in range(8):
         text = rng.choice(texts)

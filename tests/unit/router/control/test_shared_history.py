@@ -152,9 +152,9 @@ def save(member):
 
 
 @pytest.mark.parametrize("edit", ["", "user extra on >e"])
-def test_a_redeployed_acl_file_changes_no_other_member(pair, edit):
+def test_a_redeployed_acl_file_takes_only_its_missing_users_from_the_others(pair, edit):
     a, b = pair
-    expected = b.acl.lines()
+    expected = [line for line in b.acl.lines() if not line.startswith(b"user new ")]
     restart(a, APP + edit)
     settle(a, b)
     assert (a.accepts("new", "n"), a.accepts("extra", "e")) == (False, bool(edit))
@@ -169,8 +169,8 @@ def test_a_saved_user_that_is_deleted_from_every_file_is_gone(pair):
     settle(*pair)
     for one in pair:
         save(one)
+    assert all(one.accepts("guest", "g") for one in pair)
     for one in pair:
-        assert one.accepts("guest", "g")
         restart(one, earlier)
         settle(*pair)
     assert [(one.accepts("guest", "g"), one.state.local) for one in pair] == 2 * [(False, {})]
@@ -186,6 +186,7 @@ def test_acl_load_means_exactly_its_file_on_every_member(pair, sender, local):
     pair[0].set_user("app", "<p >next")
     settle(*pair)
     restart(pair[1], local)
+    meet(*pair)  # as at every start
     load(members[sender], APP)
     for one in members:
         settle(*members)

@@ -101,7 +101,10 @@ def settle(*members):
     for one in members:
         meet(*members)
         others = [other.state for other in members if other is not one]
-        one.state.retire_agreed([(x.view(), x.matching_files(one.state.local)) for x in others])
+        views = [(x.view(), x.matching_files(one.state.local)) for x in others]
+        if not one.state.retire_agreed(views):
+            one.state.compare_files([x.file_users for x in others])
+        one.apply()
     meet(*members)
 
 

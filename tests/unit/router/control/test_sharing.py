@@ -539,7 +539,7 @@ def test_acl_load_on_one_member_makes_the_others_read_their_files():
         deploy("former", "revoked", "unloaded")
         restarted = Acl(b.config, TABLE)
         SharedState(b.config, restarted, Record.decode(b.state.encode()), time.time).adopt_users()
-        assert set(restarted.users) == {b"default", b"former", b"unloaded"}
+        assert set(restarted.users) == {b"default", b"unloaded"}
 
     sharing.CONFIG_DISK.run.side_effect = lambda job, *args: None if args else job()
     asyncio.run(main())
@@ -557,4 +557,37 @@ def test_a_new_volume_does_not_spread_a_user_from_its_file():
         await a.set_user("app", "+ping")
         c.sharing.require_shared_user(b"app")
 
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_user_that_is_in_no_file_any_more_is_revoked_once_every_member_says_so(is_older):
+    async def follow_files(members):
+        for one in 3 * members:
+            await one.meet()
+            one.sharing._follow_files()
+            await one.sharing._apply(0)
+
+    async def answer_as_0_10_0(data, caller):
+        request = json.loads(data)
+        request.pop("files", None)
+        return await sharing.Sharing.answer(
+            members[2].sharing, json.dumps(request).encode(), caller
+        )
+
+    async def main():
+        network, *members[:] = await group(FILE + "user guest on >g")
+        await members[0].set_user("guest", "+get")
+        await follow_files(members)
+        for port in 1, 2, 3:
+            assert all(b"guest" in one.acl.users for one in members)
+            members[port - 1] = Member(network, port)
+            if port == 3 and is_older:
+                members[2].sharing.answer = answer_as_0_10_0
+                members[2].sharing._follow_files = bool
+            await members[port - 1].meet()
+            await follow_files(members)
+        assert [b"guest" in one.acl.users for one in members] == [is_older] * 3
+
+    members = []
     asyncio.run(main())
