@@ -39,7 +39,7 @@ def test_a_hello_takes_the_right_to_change_roles(own_server, renames):
         lambda words: [("MULTI",), words, ("EXEC",)],
         lambda words: [
             ("MULTI",),
-            ("MSET", *["app:1", "1", "app:2", "1", "app:3", "1"]),
+            ("MSET", "app:1", 1, "app:2", 1, "app:3", 1),
             words,
             ("EXEC",),
         ],
