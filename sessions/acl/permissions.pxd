@@ -2,6 +2,7 @@
 
 Contract
 1. A command is permitted if one selector permits all of it: the command, its keys and its channels.
+   A message for the sentinels also needs one of FAILOVER_COMMANDS, which any selector may permit.
 2. `check` changes nothing and allocates nothing, unless a command has more than 64 keys.
 3. `assign` replaces the rights in place: whoever holds the object has the new ones from then on.
 4. Keys are found by the command table (protocol/table), with what the command does to each. What
