@@ -77,7 +77,7 @@ def test_reducers_match_plain_python(rng, count):
         numbers = {
             "count": len(group),
             "sum": math.fsum(xs),
-            "avg": statistics.mean(xs),
+            "avg": math.fsum(xs) / len(xs),  # SUM / COUNT, as in RediSearch
             "min": min(xs),
             "max": max(xs),
             "stddev": statistics.stdev(ns),
