@@ -38,7 +38,10 @@ PROBES := $(BUILT)-probes
 BUILD_PROBES = SHARDIS_PROBES=1 SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace --build-lib build/probes
 PY = $(shell cat .stamps/python)
 ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
-INSTALL = flock .stamps $(PY) -m pip install --quiet --disable-pip-version-check
+PINS := tests/constraints.txt
+# .ci/common installs with uv instead. The BUILD variables pin the tools that build an sdist.
+INSTALLER = pip install --disable-pip-version-check
+INSTALL = $(addsuffix _CONSTRAINT=$(PINS),PIP PIP_BUILD UV UV_BUILD) flock .stamps $(PY) -m $(INSTALLER) --quiet
 
 .PHONY: help build probes serve man docs reference release constraints image chart oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
 .PHONY: extensions quick test-long test-safety test-extended check-static test-distributed test-wheel test-kernel test-image test-arm test-upgrade check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
@@ -75,7 +78,7 @@ docs              Build the manual as a website, in build/docs
 man               Build the man pages, in build/man
 reference         Regenerate the lists in docs/reference
 release           Build an sdist and a wheel, in dist
-constraints       Pin the image's dependencies to their newest permitted versions
+constraints       Pin the image's dependencies and the development tools to their newest permitted versions
 image             Build the Docker images, named IMAGE and DROP_IN
 chart             Package the Helm chart in dist, for this version's image in the repository IMAGE
 clean             Delete everything that was built, and .venv
@@ -107,9 +110,12 @@ release: .stamps/release
 	@$(PY) -m scripts.release dist
 	@ls dist/*
 
+# The image has its own pins, because a tool may hold back a package that the server uses too.
+RESOLVE = $(PY) -m uv pip compile -q pyproject.toml --universal --python-version 3.14 \
+    --upgrade --no-annotate --custom-compile-command "make constraints"
 constraints: .stamps/test
-	@$(PY) -m uv pip compile -q pyproject.toml --extra s3 --extra build --universal --python-version 3.14 \
-		--upgrade --no-annotate --custom-compile-command "make constraints" -o deploy/docker/constraints.txt
+	@$(RESOLVE) --extra s3 --extra build -o deploy/docker/constraints.txt
+	@$(RESOLVE) --all-extras -o $(PINS)
 
 image:
 	docker build -f deploy/docker/Dockerfile -t $(IMAGE) .
@@ -289,7 +295,7 @@ clean:
 	else echo $(PYTHON) > $@; fi
 
 # Most modules of these packages are never imported, so their bytecode is left to the first use.
-.stamps/cython: .stamps/python pyproject.toml
+.stamps/cython: .stamps/python pyproject.toml $(PINS)
 	@$(PY) scripts/check_machine.py || { echo "To replace $(PY), run make clean" >&2; exit 1; }
 	@$(INSTALL) --no-compile $$($(PY) scripts/dependencies.py --only build)
 	@touch $@

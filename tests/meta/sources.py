@@ -7,6 +7,8 @@ import tomllib
 from functools import cache
 from pathlib import Path
 
+from packaging.requirements import Requirement
+
 ROOT = Path(__file__).resolve().parents[2]
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -15,6 +17,12 @@ PACKAGES = tuple(
     for pattern in PROJECT["tool"]["setuptools"]["packages"]["find"]["include"]
     if pattern != "configs*"  # which holds no module
 )
+IMAGE_PINS = ROOT / "deploy/docker/constraints.txt"
+TOOL_PINS = ROOT / "tests/constraints.txt"
+
+
+def pins(path: Path) -> list[Requirement]:
+    return [Requirement(line) for line in path.read_text().splitlines() if not line.startswith("#")]
 
 
 @cache

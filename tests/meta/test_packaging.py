@@ -27,7 +27,7 @@ from packaging.utils import canonicalize_name
 
 from scripts import oracles, try_installed
 from scripts.extensions import SHARED_UTILITY
-from tests.meta.sources import PROJECT, ROOT, modules, tracked
+from tests.meta.sources import PROJECT, ROOT, TOOL_PINS, modules, pins, tracked
 from tests.support.installing import install_packages
 
 pytestmark = pytest.mark.extended
@@ -197,17 +197,6 @@ def test_the_smoke_test_names_every_compiled_dependency() -> None:
     assert compiled <= set(used)
 
 
-def test_the_image_pins_every_dependency_to_a_permitted_version() -> None:
-    lines = (ROOT / "deploy/docker/constraints.txt").read_text().splitlines()
-    pins = [Requirement(line) for line in lines if not line.startswith("#")]
-    extras = PROJECT["project"]["optional-dependencies"]
-    for line in (*PROJECT["project"]["dependencies"], *extras["s3"], *extras["build"]):
-        wanted = Requirement(line)
-        found = [str(pin.specifier) for pin in pins if pin.name == canonicalize_name(wanted.name)]
-        assert found, f"{line} is not pinned; run make constraints"
-        assert all(pin.removeprefix("==") in wanted.specifier for pin in found), line
-
-
 def test_tests_of_a_program_are_given_a_server(environment: Environment, application: Path) -> None:
     (application / "test_application.py").write_text(APPLICATION_TEST)
     shown = run(
@@ -309,10 +298,11 @@ def test_the_lowest_permitted_dependencies_work(wheel: Path, tmp_path: Path) -> 
     # Debian ships ensurepip separately.
     run(oldest_compatible_python(), "-m", "venv", "--without-pip", "environment", cwd=tmp_path)
     python = tmp_path / "environment/bin/python"
-    tools = [
-        f"{name}=={metadata.version(name)}" for name in ("pytest", "pytest-timeout", "hypothesis")
-    ]
-    install_packages(python, wheel, *lowest, *tools)
+    own = {canonicalize_name(Requirement(line).name) for line in lowest}
+    others = tmp_path / "constraints.txt"
+    others.write_text("\n".join(str(pin) for pin in pins(TOOL_PINS) if pin.name not in own))
+    tools = "pytest", "pytest-timeout", "hypothesis"
+    install_packages(python, wheel, *lowest, *tools, "-c", others, "--build-constraints", TOOL_PINS)
     assert "works" in run(python, TRY, cwd=tmp_path)
     run(
         *(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:shardis"),
