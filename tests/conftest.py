@@ -19,7 +19,7 @@ from hypothesis.internal.conjecture import providers
 
 from scripts import oracles
 from shards.memory.allocation import live_blocks
-from tests.support import releases, suites
+from tests.support import releases, state_machines, suites
 from tests.support.certificates import HAS_OPENSSL
 from tests.support.launcher import LAUNCHER
 from tests.support.notes import LEAKS, ORACLE_ENDS, SANITIZER_REPORTS
@@ -118,6 +118,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Tracebacks(), "tracebacks")
     config.pluginmanager.register(LAUNCHER, "launcher")
     config.pluginmanager.register(suites, "suites")
+    config.pluginmanager.register(state_machines, "state-machines")
     # A shell's background job ignores SIGINT, and the processes under test would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -26,8 +26,8 @@ DEADLINES = st.just(0) | st.integers(1, 40)
 
 
 class Waiting(RuleBasedStateMachine):
-    @initialize()
-    def start(self) -> None:
+    @initialize(present=st.lists(st.tuples(DATABASES, KEYS), min_size=3))
+    def start(self, present: list[tuple[int, bytes]]) -> None:
         self.keyspace = Keyspace(3)
         self.effects = Effects(self.keyspace)
         self.blocking = Blocking(self.keyspace)
@@ -36,6 +36,8 @@ class Waiting(RuleBasedStateMachine):
         self.on_removal: dict[int, bool] = {}
         self.noted: list[tuple[int, bytes]] = []
         self.swapped = [0, 1, 2]
+        for database, key in present:
+            self.set(database, key)
 
     def note(self, database: int, key: bytes, removed: bool) -> None:
         queue = self.queues.get((database, key), [])

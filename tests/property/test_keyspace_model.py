@@ -199,6 +199,17 @@ class KeyspaceMachine(RuleBasedStateMachine):
         self.keyspace.copy(database, source, destination, other)
         self.model[other][destination] = Value(value.data, value.expire_ms, value.raw)
 
+    @rule(database=databases, tag=st.integers(0, 2), count=st.integers(1, 40), ttl=times)
+    def set_many_with_ttls(self, database: int, tag: int, count: int, ttl: int) -> None:
+        """Give the keys consecutive expiry times, so that some expire before the others."""
+        for n in range(count):
+            self.set(database, b"{%d}%d" % (tag, n), b"v", False, ttl - n)
+
+    @rule(data=st.data(), other=databases)
+    def move_one_that_exists(self, data: st.DataObject, other: int) -> None:
+        if places := [(number, key) for number, keys in enumerate(self.model) for key in keys]:
+            self.move(*data.draw(st.sampled_from(places)), other)
+
     @rule(database=databases, key=keys, other=databases)
     def move(self, database: int, key: bytes, other: int) -> None:
         value = self.live(database, key)
@@ -246,6 +257,11 @@ class KeyspaceMachine(RuleBasedStateMachine):
         live = [key for key, value in everything.items() if self.is_live(value)]
         assert sorted(found) == sorted(live)
 
+    @rule(database=databases, count=st.integers(2, 40))
+    def random_key_among_expired(self, database: int, count: int) -> None:
+        self.set_many_with_ttls(database, 0, count, 0)
+        self.random_key(database)
+
     @rule(database=databases)
     def random_key(self, database: int) -> None:
         before = self.keyspace.expired
@@ -266,8 +282,6 @@ class KeyspaceMachine(RuleBasedStateMachine):
 
     @invariant()
     def holds(self) -> None:
-        if not hasattr(self, "keyspace"):
-            return
         self.keyspace.check()
         for database, model in enumerate(self.model):
             assert self.keyspace.size(database) == len(model)

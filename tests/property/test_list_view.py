@@ -23,7 +23,7 @@ values = st.one_of(
     st.integers(-2, 5).map(lambda n: b"%d" % n),
     st.sampled_from([b"", b"a", b"b", b"01", b"4096", b"-9223372036854775808"]),
     st.integers(0, 3).map(lambda n: b"%d" % n * 60),
-    st.integers(0, 1).map(lambda n: b"%d" % n * 5000),
+    st.sampled_from([b"0" * 5000, b"1" * 5000, b"2" * (LISTPACK_ELEMENT_MAX + 1)]),
 )
 indexes = st.integers(-12, 12)
 
@@ -36,12 +36,13 @@ def between(length: int, start: int, stop: int) -> slice:
 
 
 class ListMachine(RuleBasedStateMachine):
-    @initialize()
-    def create(self) -> None:
+    @initialize(first=st.lists(values, min_size=4, max_size=12))
+    def create(self, first: list[bytes]) -> None:
         self.context = new_executor().runner.context
         self.keyspace = self.context.keyspace
         self.model: list[bytes] = []
         self.limit(3, 0, 0)
+        self.push(first, at_tail=True)
 
     @rule(
         fill=st.sampled_from([0, 1, 2, 3, 8, -1, -2]),

@@ -6,7 +6,7 @@ from random import Random
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from shards.execution.state.locks import ALONE, CHANGES, READS_ALL, SHARES, Locks, Ticket
 from shards.keyspace.keyspace import Keyspace
@@ -65,6 +65,7 @@ class LockMachine(RuleBasedStateMachine):
     def request_many(self, alone: bool) -> None:
         self.ask(dict.fromkeys(MANY, alone), CHANGES)
 
+    @precondition(lambda self: self.tickets)
     @rule(chance=st.randoms(use_true_random=False), keys=st.sets(KEYS, max_size=6))
     def extend(self, chance: Random, keys: set[bytes]) -> None:
         """Try to add exclusive locks on `keys` to a random lock request that is already granted.
@@ -72,8 +73,6 @@ class LockMachine(RuleBasedStateMachine):
         The attempt never waits. It must fail if there is any conflict.
         """
         granted = [at for at in range(len(self.tickets)) if self.granted(at)]
-        if not granted:
-            return
         at = chance.choice(granted)
         ticket, wants, mode = self.tickets[at]
         others = [one for place, one in enumerate(self.tickets) if place != at]

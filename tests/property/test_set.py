@@ -86,8 +86,8 @@ class Model:
 
 class SetMachine(RuleBasedStateMachine):
     @initialize(
-        intset=st.integers(0, 5),
-        entries=st.integers(0, 6),
+        intset=st.integers(0, 5) | st.just(512),
+        entries=st.integers(0, 6) | st.just(128),
         longest=st.sampled_from([0, 1, 2, 4, 20]),
     )
     def create(self, intset: int, entries: int, longest: int) -> None:
@@ -96,6 +96,7 @@ class SetMachine(RuleBasedStateMachine):
         self.context: Any = SimpleNamespace(keyspace=self.keyspace, database=0)
         self.models: dict[bytes, Model] = {}
         self.limit(intset, entries, longest)
+        self.add(KEYS[0], [b"%d" % number for number in range(12)])
 
     @rule(
         intset=st.sampled_from([0, 1, 3, 512]),
@@ -158,6 +159,11 @@ class SetMachine(RuleBasedStateMachine):
             self.models[key] = model
         else:
             self.took(key, set(popped))
+
+    @rule(key=keys, words=st.lists(members, min_size=6, max_size=14, unique=True))
+    def add_and_pop_nearly_all(self, key: bytes, words: list[bytes]) -> None:
+        self.add(key, words)
+        self.pop(key, 5)
 
     @rule(key=keys, count=st.integers(0, 20))
     def draw(self, key: bytes, count: int) -> None:
@@ -227,8 +233,6 @@ class SetMachine(RuleBasedStateMachine):
 
     @invariant()
     def agrees(self) -> None:
-        if not hasattr(self, "models"):
-            return
         self.keyspace.check()
         assert set(self.keyspace.keys(0)) == set(self.models)
         for key, model in self.models.items():
@@ -251,7 +255,7 @@ class SetMachine(RuleBasedStateMachine):
 
 
 TestSets = SetMachine.TestCase
-TestSets.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40, deadline=None)
+TestSets.settings = settings(max_examples=scaled(40, 120), stateful_step_count=40, deadline=None)
 
 
 @pytest.mark.long

@@ -65,8 +65,9 @@ def open_stream(context: Any, key: bytes) -> StreamView | None:
 
 
 class StreamMachine(RuleBasedStateMachine):
-    @initialize()
-    def create(self) -> None:
+    @initialize(name=names, content=items, count=st.integers(0, 12))
+    def create(self, name: bytes, content: list[bytes], count: int) -> None:
+        """Start with a group that has entries to read, which few examples would reach by chance."""
         self.keyspace = Keyspace()
         self.now_ms = 1000
         self.context = new_executor(lambda: self.now_ms, keyspace=self.keyspace).runner.context
@@ -74,6 +75,8 @@ class StreamMachine(RuleBasedStateMachine):
         assert view is not None
         self.view = view
         self.model = StreamModel()
+        self.add_group(name, LOWEST)
+        self.append_many((1, 0), content, count)
 
     @rule(entries=st.sampled_from([0, 1, 2, 5]), size=st.sampled_from([0, 1, 40, 200, 4096]))
     def limit(self, entries: int, size: int) -> None:
@@ -178,6 +181,12 @@ class StreamMachine(RuleBasedStateMachine):
                 pending[id] = (self.now_ms, pending[id][1] + 1)
 
     @precondition(lambda self: self.model.groups)
+    @rule(data=st.data(), name=names, count=st.integers(0, 3))
+    def read_twice(self, data: st.DataObject, name: bytes, count: int) -> None:
+        self.read_new(data, name, 0, acknowledged=False)
+        self.read_history(data, name, LOWEST, count)
+
+    @precondition(lambda self: self.model.groups)
     @rule(data=st.data(), name=names, id=ids, deliveries=st.integers(0, 9))
     def claim(self, data: st.DataObject, name: bytes, id: StreamId, deliveries: int) -> None:
         group_name, group = self.group(data)
@@ -225,6 +234,7 @@ class StreamMachine(RuleBasedStateMachine):
 
     def see(self, group_name: bytes, group: GroupModel, name: bytes) -> None:
         self.now_ms += 1
+        self.context.runner.refresh_time()
         new = self.view.see_consumer(group_name, name, self.now_ms)
         assert new == (name not in group.consumers)
         group.consumers.setdefault(name, {})
@@ -238,8 +248,6 @@ class StreamMachine(RuleBasedStateMachine):
 
     @invariant()
     def equal(self) -> None:
-        if not hasattr(self, "view"):
-            return
         view, model = self.view, self.model
         view.check()
         self.keyspace.check()
@@ -266,4 +274,4 @@ class StreamMachine(RuleBasedStateMachine):
 
 
 TestStreams = StreamMachine.TestCase
-TestStreams.settings = settings(max_examples=scaled(15, 30), stateful_step_count=30, deadline=None)
+TestStreams.settings = settings(max_examples=scaled(40, 120), stateful_step_count=30, deadline=None)

@@ -117,8 +117,6 @@ class DictMachine(RuleBasedStateMachine):
 
     @invariant()
     def is_the_model(self) -> None:
-        if not hasattr(self, "dict"):
-            return
         self.dict.check()
         assert len(self.dict) == len(self.model)
         items = self.dict.items()

@@ -87,8 +87,6 @@ class IdTreeMachine(RuleBasedStateMachine):
 
     @invariant()
     def is_the_model(self) -> None:
-        if not hasattr(self, "tree"):
-            return
         self.tree.check()
         assert len(self.tree) == len(self.model)
         order = list(self.model.items())

@@ -56,8 +56,12 @@ class ZsetMachine(RuleBasedStateMachine):
         super().__init__()
         self.blocks = live_blocks()
 
-    @initialize(capacity=st.sampled_from([4, 4, 5, 8, 62]), one_score=st.booleans())
-    def create(self, capacity: int, one_score: bool) -> None:
+    @initialize(
+        capacity=st.sampled_from([4, 4, 5, 8, 62]),
+        one_score=st.booleans(),
+        count=st.integers(0, 60),
+    )
+    def create(self, capacity: int, one_score: bool, count: int) -> None:
         # The low load factors make the hash table of members resize early.
         self.zset = ZsetProbe(grow_at=2, shrink_at=1, capacity=capacity)
         self.one_score = one_score
@@ -65,6 +69,8 @@ class ZsetMachine(RuleBasedStateMachine):
         self.stable: set[bytes] = set()
         self.scanned: set[bytes] = set()
         self.cursor = 0
+        for n in range(count):
+            self.set(b"m%d" % n, float(n % 7 - 3))
 
     def ordered(self) -> list[tuple[bytes, float]]:
         return sorted(self.model.items(), key=lambda item: (item[1], item[0]))
@@ -93,6 +99,11 @@ class ZsetMachine(RuleBasedStateMachine):
             assert self.ordered()[rank or 0][0] == member
         else:
             assert rank is None
+
+    @precondition(lambda self: self.model)
+    @rule(data=st.data())
+    def look_up_a_member(self, data: st.DataObject) -> None:
+        self.look_up(data.draw(st.sampled_from(sorted(self.model))))
 
     @rule(member=members)
     def remove(self, member: bytes) -> None:
@@ -176,8 +187,6 @@ class ZsetMachine(RuleBasedStateMachine):
 
     @invariant()
     def is_the_model(self) -> None:
-        if not hasattr(self, "zset"):
-            return
         self.zset.check()
         assert len(self.zset) == len(self.model)
         assert self.zset.items() == self.ordered()
@@ -189,7 +198,7 @@ class ZsetMachine(RuleBasedStateMachine):
 
 
 ZsetMachine.TestCase.settings = settings(
-    max_examples=scaled(20, 60), stateful_step_count=40, deadline=None
+    max_examples=scaled(40, 120), stateful_step_count=40, deadline=None
 )
 TestZset = ZsetMachine.TestCase
 

@@ -118,6 +118,12 @@ class SortedSets(RuleBasedStateMachine):
         if total != old:
             self.model[b"z"][member] = total
 
+    @rule(score=scores, member=members)
+    def increment_and_decrement(self, score: float, member: bytes) -> None:
+        """With an infinite score, the second step would give NaN."""
+        self.increment(score, member)
+        self.increment(-score, member)
+
     @rule(gone=st.lists(members, min_size=1, max_size=4))
     def remove(self, gone: list[bytes]) -> None:
         count = sum(self.model[b"z"].pop(member, None) is not None for member in gone)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from shards.execution.state.watches import Watches
 from shards.keyspace.keyspace import Keyspace
@@ -31,6 +31,16 @@ class WatchMachine(RuleBasedStateMachine):
         # For each client: (database, key) -> whether the key had already expired at WATCH.
         self.watched: dict[int, dict[tuple[int, bytes], bool]] = {}
         self.dirty: set[int] = set()
+
+    @initialize(places=st.lists(st.tuples(DATABASES, KEYS), max_size=3))
+    def watch_expired_keys(self, places: list[tuple[int, bytes]]) -> None:
+        """Reach a state that few examples would by chance: each key has expired before WATCH."""
+        for place in places:
+            self.set(*place, lives=5)
+        self.wait(6)
+        for client, (database, key) in enumerate(places, 1):
+            self.watch(client, database, key)
+            self.watch(4, 1 - database, key)
 
     def has_expired(self, database: int, key: bytes) -> bool:
         expiry = self.keys[database].get(key)
@@ -145,7 +155,7 @@ class WatchMachine(RuleBasedStateMachine):
 
 
 TestWatches = WatchMachine.TestCase
-TestWatches.settings = settings(max_examples=scaled(15, 40), stateful_step_count=30, deadline=None)
+TestWatches.settings = settings(max_examples=scaled(40, 120), stateful_step_count=30, deadline=None)
 
 
 def test_a_worker_that_goes_takes_its_clients_watches_along() -> None:
