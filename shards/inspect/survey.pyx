@@ -18,15 +18,17 @@ from shards.keyspace.keyspace cimport (
 from shards.keyspace.table cimport table_size
 from shards.types.registry cimport type_name
 
+from protocol.introspection import key_names
+
 cdef enum:
     STEP_KEYS = 64              # between two looks at the clock
     SAMPLES_MAX = 500           # between two calls of `fold`
-    NAME_BYTES_MAX = 512        # of keys that are remembered
     LINE_BYTES_MAX = 160        # of a slot in INFO; five numbers of 20 digits fit
     LARGEST = 20
     BUSIEST = 20
     CANDIDATES_MAX = 128        # before all but the largest are forgotten
 
+cdef size_t NAME_BYTES_MAX = key_names.NAME_BYTES_MAX
 cdef double RATE_SECONDS = 10.0         # over about which operations are averaged
 cdef double LEAST_RATE = 0.05           # below, a key is forgotten
 
@@ -72,10 +74,15 @@ cdef class Survey:
     # -- operations
 
     cdef bint note(self, uint32_t database, const char *key, size_t n, uint32_t slot) except -1:
+        cdef uint64_t hash = store_hash(self.keyspace.store, key, n) + database
+        cdef bytes name
         self.slots[slot].samples += 1
         self.samples += 1
         if n <= NAME_BYTES_MAX:
-            self.hot.note(database, key, n, store_hash(self.keyspace.store, key, n) + database)
+            self.hot.note(database, key, n, hash)
+        else:
+            name = listed_name(key, n, slot)
+            self.hot.note(database, name, len(name), hash)
         return self.samples < SAMPLES_MAX
 
     def fold(self, uint64_t commands, double seconds, double[::1] totals=None):
@@ -137,9 +144,9 @@ cdef class Survey:
             self.round_bytes += size
             self.round_keys += 1
             length = store_value_length(store, entry) if entry_type(entry) != TYPE_STRING else 0
-            if (size <= self.largest.least and length <= self.longest.least) or n > NAME_BYTES_MAX:
+            if size <= self.largest.least and length <= self.longest.least:
                 continue
-            name = PyBytes_FromStringAndSize(key, n)
+            name = listed_name(key, n, slot - self.slots)
             kind = type_name(entry_type(entry))
             if size > self.largest.least:
                 self.largest.add((size, length_of(store, entry), kind, self.database, name))
@@ -241,6 +248,12 @@ cdef class Survey:
         for top in (self.largest, self.longest):
             assert len(top.candidates) < CANDIDATES_MAX and len(top.found) <= LARGEST
         self.hot.check()
+
+
+cdef bytes listed_name(const char *key, size_t n, uint32_t slot):
+    """Return a key's name, or its abbreviation if it is long."""
+    start = PyBytes_FromStringAndSize(key, min(n, NAME_BYTES_MAX))
+    return start if n <= NAME_BYTES_MAX else key_names.abbreviation(start, n, slot)
 
 
 cdef uint64_t length_of(const Store *store, const Entry *entry) noexcept:

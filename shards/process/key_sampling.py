@@ -10,6 +10,7 @@ import time
 from array import array
 from typing import Any, Final
 
+from protocol.introspection.key_names import listed_slot
 from protocol.slots import SLOTS, key_slot
 from shards.execution.call.runner import Runner
 from shards.inspect.survey import Survey
@@ -81,7 +82,7 @@ class KeySampling:
         The others are temporary copies of other shards' keys, or keys whose slot has migrated.
         """
         owned = self._runner.context.own_slots
-        return [entry for entry in busiest if owned is None or owned[key_slot(entry[2])]]
+        return [one for one in busiest if owned is None or owned[listed_slot(one[2], key_slot)]]
 
     def cron(self) -> None:
         """Sample more keys and update the statistics. Called a few times a second.

@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from protocol.introspection.key_names import listed_slot
 from protocol.slots import key_slot
 from shards.inspect.survey import Survey
 from shards.keyspace.keyspace import Keyspace
@@ -58,6 +59,20 @@ def test_the_largest_keys_come_first(keyspace: Keyspace) -> None:
     keyspace.delete(3, b"large")
     survey.walk(WHOLE_ROUND_US)
     assert survey.largest_keys()[0][4] != b"large", "the next round has forgotten it"
+
+
+@pytest.mark.parametrize("length", [512, 513, 100_000])
+def test_a_long_name_is_listed_with_its_slot(keyspace: Keyspace, length: int) -> None:
+    key = b"k" * length
+    keyspace.set_string(0, key, b"x" * 9000)
+    survey = Survey(keyspace)
+    survey.walk(WHOLE_ROUND_US)
+    methods.survey_note_key(survey, 0, key)
+    survey.fold(1, 1.0)
+    rest = b"... (%d more bytes, slot %d)" % (length - 512, key_slot(key))
+    name = key[:512] + rest * (length > 512)
+    assert survey.largest_keys()[0][4] == survey.busiest_keys()[0][2] == name
+    assert listed_slot(name, key_slot) == key_slot(key)
 
 
 def test_slots_that_were_not_looked_at_are_like_the_others(keyspace: Keyspace) -> None:
