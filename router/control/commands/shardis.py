@@ -387,11 +387,14 @@ def parse_pace(options: Sequence[bytes]) -> dict[str, int]:
 
 
 def parse_slots(text: bytes) -> list[int]:
-    """Parse slot ranges such as 0-5460,7000. Raises ValueError."""
+    """Parse slot ranges such as 0-5460,7000. Raises ValueError, CommandError."""
     found: list[int] = []
     for part in text.split(b","):
         first, _, last = part.partition(b"-")
-        found += range(min(int(first), SLOTS), min(int(last or first), SLOTS) + 1)
+        start, end = int(first), int(last or first)
+        if start > end:
+            raise CommandError(b"ERR the slot range %d-%d ends before it starts" % (start, end))
+        found += range(min(start, SLOTS), min(end, SLOTS) + 1)
     return found
 
 
