@@ -21,9 +21,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from actors.ipc.listening import Listener
 from router.common import log
-from router.common.listeners import ListenError, open_group
+from router.common.listeners import PORTS, ListenError, Listeners
 from router.common.log import logger
 from router.config import Config, set_failed
 from sessions.net import tls_context
@@ -61,7 +60,7 @@ class Dashboard:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._listeners: list[Listener] = []
+        self._listeners = Listeners()
         self._process: subprocess.Popen[bytes] | None = None
         self._sentinel = -1  # a descriptor that becomes readable when the process exits
         self._told = b""
@@ -74,29 +73,26 @@ class Dashboard:
     def open(self) -> None:
         """Bind dashboard-port, if it is set. On failure, log it and run without a dashboard."""
         with contextlib.suppress(ListenError):
-            self._listeners = _bound(self._config.values)
+            self._listen(self._config.values)
 
     def apply(self, changes: Mapping[str, Any]) -> None:
         """Apply a CONFIG SET to the dashboard, restarting it if its address or TLS settings change.
 
-        If the new port cannot be bound, reopen the old one and raise SetError.
+        If the new address cannot be bound, raise SetError and leave the dashboard running.
         """
         before = self._config.values
         renewed = before["tls-port"] and not tls_context.DIRECTIVES.isdisjoint(changes)
-        missing = "dashboard-port" in changes and not self._listeners  # the port may be free now
+        missing = "dashboard-port" in changes and not self._listeners.sockets  # it may be free now
         different = any(changes.get(name, before[name]) != before[name] for name in ANEW)
         if different or missing or renewed:
-            self._end()
-            self._close()
             try:
-                self._listeners = _bound({**before, **changes})
+                self._listen({**before, **changes})
             except ListenError:
-                self.open()
-                self._changed.set()
                 named = "dashboard-port" if "dashboard-port" in changes else "dashboard-bind"
                 raise set_failed(
                     named, "Unable to listen on this port. Check server logs."
                 ) from None
+            self._end()
         self._changed.set()  # `run` wakes up only after the caller has committed the new values
 
     async def run(self) -> None:
@@ -105,19 +101,34 @@ class Dashboard:
             while True:
                 self._changed.clear()
                 left = self._not_before - time.monotonic()
-                if self._process is None and self._listeners and left <= 0:
+                if self._process is None and self._listeners.sockets and left <= 0:
                     self._start()
                 self._tell()
                 with contextlib.suppress(TimeoutError):
-                    waits = self._process is None and self._listeners
+                    waits = self._process is None and self._listeners.sockets
                     async with asyncio.timeout(max(left, 0.0) if waits else None):
                         await self._changed.wait()
         finally:
             self._end()
-            self._close()
+            for listener in self._listeners.sockets:
+                listener.close()
+
+    def _listen(self, values: Mapping[str, Any]) -> None:
+        """Switch to the configured sockets. On failure, keep the old ones and raise ListenError."""
+        port = values["dashboard-port"]
+        settings = {**values, **dict.fromkeys(PORTS.values(), 0), "port": port}
+        settings["bind"] = values["dashboard-bind"]
+        self._listeners.backlog = values["tcp-backlog"]
+        try:
+            staged = self._listeners.stage(settings)
+        except ListenError:
+            logger.error("The dashboard cannot listen on port %d", port)
+            raise
+        for listener in self._listeners.commit(staged, settings):
+            listener.close()
 
     def _start(self) -> None:
-        descriptors = [listener.fileno() for listener in self._listeners]
+        descriptors = [listener.fileno() for listener in self._listeners.sockets]
         paths = [str(ROOT), *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
         self._started_at = time.monotonic()
         if _installed_checksum() != self._checksum:
@@ -208,11 +219,6 @@ class Dashboard:
                 with contextlib.suppress(OSError):
                     process.stdin.close()
 
-    def _close(self) -> None:
-        for listener in self._listeners:
-            listener.close()
-        self._listeners = []
-
 
 def _installed_checksum() -> int:
     """Return a checksum of the code that a new dashboard process would run."""
@@ -221,15 +227,3 @@ def _installed_checksum() -> int:
         for path in (ROOT / "protocol" / "version.py", *sorted(ROOT.glob("dashboard/*.py"))):
             checksum = zlib.crc32(path.read_bytes(), checksum)
     return checksum
-
-
-def _bound(values: Mapping[str, Any]) -> list[Listener]:
-    """Bind the dashboard's listening sockets. On failure, log it and raise ListenError."""
-    if not values["dashboard-port"]:
-        return []
-    try:
-        return open_group("tcp", values["dashboard-bind"].split(), values["dashboard-port"], values)
-    except ListenError:
-        port = values["dashboard-port"]
-        logger.error("The dashboard cannot listen on port %d; continuing without it", port)
-        raise
