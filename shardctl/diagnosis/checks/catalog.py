@@ -7,6 +7,7 @@ from typing import Final
 
 from shardctl.diagnosis.checks import (
     copies,
+    data_loss,
     group,
     load,
     memory,
@@ -21,6 +22,7 @@ from shardctl.diagnosis.checks.reading import Reading, Source, Unread
 
 CHECKS: Final = (
     *serving.CHECKS,
+    *data_loss.CHECKS,
     *refusals.CHECKS,
     *storage.CHECKS,
     *copies.CHECKS,

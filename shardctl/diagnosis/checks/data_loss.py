@@ -1,0 +1,39 @@
+"""Checks whether a crash has lost acknowledged writes."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from shardctl.diagnosis.checks.model import Finding, Level, check, risk
+from shardctl.diagnosis.checks.reading import Reading, Source
+
+ALERT_SECONDS: Final = 3600
+
+
+def _moment(seconds: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
+
+
+@check("data_loss", Source.HEALTH)
+def data_loss(reading: Reading) -> Iterator[Finding]:
+    """A shard's crash has lost acknowledged writes (critical for an hour)"""
+    if not (losses := reading.count("data_losses")):
+        return
+    at, since = reading.count("last_data_loss_time"), reading.count("last_data_loss_since")
+    extent = (
+        f"since the snapshot of {_moment(since)}"
+        if since
+        else "since the start, as there was no snapshot"
+    )
+    earlier = f" Crashes have lost writes {losses} times." * (losses > 1)
+    yield risk(
+        f"A shard crashed at {_moment(at)}, and lost acknowledged writes {extent}.{earlier}",
+        "Repeat those writes if you can, and see the server log for the cause. With "
+        "'appendonly yes', a shard's crash loses none.",
+        Level.CRITICAL if reading.now - at < ALERT_SECONDS else Level.ADVICE,
+    )
+
+
+CHECKS: Final = (data_loss,)
