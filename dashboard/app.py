@@ -16,12 +16,14 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from starlette.applications import Starlette
+from starlette.convertors import IntegerConvertor, register_url_convertor
 from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
@@ -36,9 +38,10 @@ from starlette.responses import (
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dashboard import cross_shard, indexes, metrics, nodes, panels, slot_migrations
+from dashboard import cross_shard, indexes, keys, metrics, nodes, panels, slot_migrations
+from dashboard.admission import Admission, PasswordNeeded
 from dashboard.assets import asset, serve_asset
-from dashboard.connection import Credentials, Refusal
+from dashboard.connection import Credentials, Refusal, Word
 from dashboard.public_errors import public_text
 from dashboard.requests import (
     basic_credentials,
@@ -66,6 +69,10 @@ NOT_WELCOME: Final = (
     "The server has no password, so the dashboard must be opened locally, by IP address or as "
     "localhost. For remote access, set requirepass or disable protected-mode."
 )
+NEEDS_PASSWORD: Final = (
+    "Sign in as an ACL user that has a password. The server admits clients without one only by "
+    "certificate, through a Unix socket or on another address."
+)
 TOO_MANY: Final = "Too many sign-in attempts from this address."
 HEADERS: Final = {
     "content-security-policy": (
@@ -81,6 +88,15 @@ HEADERS: Final = {
 """Sent with every response."""
 
 Handler = Callable[[Request, Session], Awaitable[Response]]
+
+
+class SmallInteger(IntegerConvertor):
+    """Matches a number in a URL, unless it is so long that `int` would refuse it."""
+
+    regex = "[0-9]{1,18}"
+
+
+register_url_convertor("small", SmallInteger())
 
 
 class SafeHeaders:
@@ -110,11 +126,13 @@ class Pages:
         self,
         sampler: Sampler,
         sessions: Sessions,
+        admission: Admission,
         cookie: str,
         is_protected: Callable[[], bool],
     ) -> None:
         self.sampler = sampler
         self.sessions = sessions
+        self.admission = admission
         self.cookie = cookie
         self.is_protected = is_protected
         self.gate = Gate()
@@ -122,13 +140,13 @@ class Pages:
     def routes(self) -> list[Route]:
         reading: dict[str, Handler] = {
             "session": self.session_info,
-            "shards/history/{seconds:int}": self.shard_history,
-            "replication/history/{seconds:int}": self.replication_history,
+            "shards/history/{seconds:small}": self.shard_history,
+            "replication/history/{seconds:small}": self.replication_history,
             "slots": self.slots,
-            "slots/history/{measure:int}": self.slot_history,
-            "slots/{slot:int}": panels.keys_of_slot,
-            "slot-of": panels.slot_of,
-            "keys": panels.top_keys,
+            "slots/history/{measure:small}": self.slot_history,
+            "slots/{slot:small}": keys.keys_of_slot,
+            "slot-of": keys.slot_of,
+            "keys": keys.top_keys,
             "cross-shard": cross_shard.summary,
             "indexes": indexes.summary,
             "nodes": nodes.cluster_nodes,
@@ -188,9 +206,12 @@ class Pages:
                 if refusal.is_auth_error:
                     self._forget(request)
                     raise HTTPException(401, _told(refusal)) from None
-                raise HTTPException(403 if refusal.is_denial else 400, str(refusal)) from None
+                raise HTTPException(
+                    403 if refusal.is_denial else 400, _explained(refusal)
+                ) from None
             except OSError as error:
-                raise HTTPException(503, f"Cannot reach the server: {error}") from None
+                reason = str(error) or "it is not responding."
+                raise HTTPException(503, f"Cannot reach the server: {reason}") from None
 
         return handle
 
@@ -199,10 +220,13 @@ class Pages:
 
         Raises OSError if the server is unreachable.
         """
+        is_admitted = False
         try:
+            await self.admission.require(request, session.credentials)
+            is_admitted = True
             await session.check()
         except Refusal as refusal:
-            if not refusal.is_denial:  # for example, too many clients
+            if is_admitted and not refusal.is_denial:  # for example, too many clients
                 return
             self._forget(request)
             raise HTTPException(401, _told(refusal)) from None
@@ -229,7 +253,8 @@ class Pages:
 
     async def _enter(self, credentials: Credentials, request: Request, answer: Response) -> None:
         """Sign in, and set the session cookie on the response `answer`. Raises Refusal, OSError."""
-        secret, _ = await self.sessions.enter(credentials, self._ask)
+        await self.admission.require(request, credentials)
+        secret, _ = await self.sessions.enter(credentials)
         answer.set_cookie(
             self.cookie,
             secret,
@@ -238,11 +263,11 @@ class Pages:
             secure=request.url.scheme == "https",
         )
 
-    async def _ask(self, *words: Any) -> Any:
-        """Run a command on the dashboard's own connection. Raises Refusal, OSError."""
+    async def _ask(self, commands: Sequence[Sequence[Word]]) -> list[Any]:
+        """Pipeline commands on the dashboard's own connection. Raises OSError."""
         if self.sampler.connection is None:
             raise ConnectionError
-        return await self.sampler.connection.call(*words)
+        return await self.sampler.connection.pipeline(commands)
 
     # Pages
 
@@ -307,14 +332,12 @@ class Pages:
 
     async def session_info(self, request: Request, session: Session) -> Response:
         """Return a page's initial state: user, permissions, CSRF token and chart history."""
-        if session.lacks_rights:
-            session.rights = await self.sessions.rights(session, self._ask)
         return JSONResponse(
             {
                 "user": printable(session.credentials.name),
                 # Anonymous users cannot sign out.
                 "may_leave": session.credentials != Credentials(),
-                "rights": session.rights,
+                "rights": await session.rights(self._ask),
                 "csrf": session.csrf,
                 "history": self.sampler.history.columns(),
             }
@@ -381,15 +404,22 @@ class Pages:
         Scrapers often put a service name in the Host header. So, unlike the page, this route
         accepts any host name when protected-mode is off.
         """
-        credentials = basic_credentials(request)
+        credentials = basic_credentials(request) or Credentials()
+
+        async def scrape() -> bytes:
+            try:
+                await self.admission.require(request, credentials)
+            except (OSError, Refusal) as error:
+                if isinstance(error, Refusal) and error.is_denial:
+                    raise
+                return metrics.written(metrics.Down(public_text(error)))
+            return await metrics.scrape(self.sampler.target, credentials, self.sampler.evidence)
+
         own = is_local(request) and is_literal(request)
         if self.is_protected() and not own and await self._is_open():
             raise HTTPException(403, NOT_WELCOME)
         try:
-            text = await self.gate.attempt(
-                origin_of(request),
-                lambda: metrics.scrape(self.sampler.target, credentials, self.sampler.evidence),
-            )
+            text = await self.gate.attempt(origin_of(request), scrape)
         except TooManyAttempts:
             raise HTTPException(429, TOO_MANY) from None
         except Refusal as refusal:
@@ -443,7 +473,16 @@ def _unavailable(error: str) -> Response:
 
 def _told(refusal: Refusal) -> str:
     """Return the message to show for a failed sign-in."""
+    if isinstance(refusal, PasswordNeeded):
+        return NEEDS_PASSWORD
     return DENIALS.get(str(refusal).partition(" ")[0], public_text(refusal))
+
+
+def _explained(refusal: Refusal) -> str:
+    """Return the message to show a signed-in user for an error reply."""
+    if denied := re.fullmatch(r"NOPERM .* to run the '(\S+)' command", str(refusal)):
+        return f"Your user needs the permission +{denied[1]} for this."
+    return str(refusal).removeprefix("NOPERM ")
 
 
 async def problem(request: Request, error: Exception) -> Response:

@@ -115,8 +115,11 @@ class Target:
         context = ssl.create_default_context()
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-        password = bytes_of(values["tls-key-file-pass"])
-        context.load_cert_chain(values["tls-cert-file"], values["tls-key-file"], lambda: password)
+        # With tls-auth-clients-user, a certificate logs in. See admission.py for when it is needed.
+        if values["tls-auth-clients"] == "yes":
+            password = bytes_of(values["tls-key-file-pass"])
+            files = values["tls-cert-file"], values["tls-key-file"]
+            context.load_cert_chain(*files, lambda: password)
         return cls(host, values["tls-port"], context=context)
 
 

@@ -9,7 +9,10 @@ from typing import Any, Final
 
 STEP_SECONDS: Final = 10
 POINTS_MAX: Final = 360
-MEANS: Final = ("ops", "memory", "memory_free", "clients", "cpu", "received", "sent", "errors")
+MEANS: Final = (
+    *("ops", "memory", "memory_free", "clients", "cpu", "received", "sent", "errors"),
+    *("keys", "evicted", "expired"),
+)
 """Stats for which a chart point holds the mean of its samples."""
 HIGHEST: Final = ("p99", "latency")
 """Stats for which a chart point holds the maximum of its samples."""

@@ -25,6 +25,7 @@ import uvloop
 
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.process import die_with_parent, set_name, set_title
+from dashboard.admission import Admission, open_addresses
 from dashboard.app import Pages, make_app
 from dashboard.connection import Credentials, Polls, Target
 from dashboard.sampler import Sampler
@@ -53,8 +54,12 @@ class Settings:
     """The config directives most recently received from the router."""
 
     def __init__(self, values: dict[str, Any]) -> None:
-        self.values = values
         self._polls = Polls()
+        self.update(values)
+
+    def update(self, values: dict[str, Any]) -> None:
+        self.values = values
+        self.open_addresses = open_addresses(values)
 
     @property
     def target(self) -> Target:
@@ -78,7 +83,11 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     # The port goes into the cookie name, because browsers share cookies across a host's ports.
     port = sockets[0].getsockname()[1]
     pages = Pages(
-        sampler, sessions, f"shardis_{port}", lambda: bool(settings.values["protected-mode"])
+        sampler,
+        sessions,
+        Admission(lambda: settings.target, lambda: settings.open_addresses),
+        f"shardis_{port}",
+        lambda: bool(settings.values["protected-mode"]),
     )
     config = uvicorn.Config(
         make_app(pages),
@@ -104,7 +113,7 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
         line = read_line()
         if not line:
             os._exit(0)
-        settings.values = json.loads(line)
+        settings.update(json.loads(line))
         with contextlib.suppress(OSError):
             sampler.target = settings.target
         apply_diagnosis(settings.values)

@@ -14,7 +14,7 @@ from shardctl.common.nodes import parse_cluster
 
 async def cluster_nodes(request: Request, session: Session) -> Response:
     """Return the role and health of every cluster node as JSON, as this server sees them."""
-    info, nodes = [await session.call("CLUSTER", part) for part in ("INFO", "NODES")]
+    info, nodes = [await session.read("CLUSTER", part) for part in ("INFO", "NODES")]
     try:
         cluster = parse_cluster(info.decode(errors="replace"), nodes.decode(errors="replace"))
     except ProtocolError as error:

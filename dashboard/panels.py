@@ -1,36 +1,25 @@
-"""Fetches the data and runs the actions of the dashboard's panels, as the signed-in user."""
+"""Serves the dashboard's slow log, clients and configuration, as the signed-in user."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
 from typing import Any, Final
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dashboard.connection import Refusal, Word
 from dashboard.requests import body_of, is_local
 from dashboard.sessions import Session
-from protocol.settings.key_groups import KeyGroups
-from protocol.settings.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
 from router.config.directives import OWN_SECRETS
-from shardctl.common.client import ServerError
 from shardctl.common.escaping import printable
-from shardctl.common.key_slots import SLOTS, groups_in, key_slot
-from shardctl.common.status import parse_clients, parse_fields, parse_info
+from shardctl.common.status import parse_clients
 
 SLOW_SHOWN: Final = 100
 CLIENTS_SHOWN: Final = 500
-KEYS_SHOWN: Final = 100
-SCAN_STEPS_MAX: Final = 20
 TEXT_CHARACTERS_MAX: Final = 400
 HIDDEN: Final = "\N{BULLET}" * 8
 """Shown in place of a password."""
-ESCAPED: Final = re.compile(rb"\\x([0-9a-f]{2})")
-DATABASE_LINE: Final = re.compile(r"db(\d+):")
 LOCAL_ONLY: Final = "enable-protected-configs"
 NUMBERS: Final = ("id", "age", "idle", "db", "sub", "psub", "multi", "tot-mem")
 """The numeric fields of CLIENT LIST, which the page sorts as numbers."""
@@ -44,116 +33,12 @@ def readable(data: bytes | None) -> str:
     return f"{shown}... ({rest} more)" if rest > 0 else shown
 
 
-def unescaped(text: str) -> bytes:
-    """Decode a key from INFO topkeys, which escapes some bytes as \\xHH."""
-    return ESCAPED.sub(lambda found: bytes.fromhex(found[1].decode()), text.encode())
-
-
-# Slots and keys
-
-
-async def slot_of(request: Request, session: Session) -> Response:
-    """Return the hash slot of the key given as ?key=."""
-    key = bytes_of(request.query_params.get("key", ""))
-    return JSONResponse({"slot": key_slot(key, await _key_groups(session))})
-
-
-async def _key_groups(session: Session) -> KeyGroups:
-    info = parse_info((await session.call("INFO", "server")).decode(errors="replace"))
-    try:
-        return groups_in(info)
-    except ServerError as error:
-        raise HTTPException(403, str(error)) from None
-
-
-async def keys_of_slot(request: Request, session: Session) -> Response:
-    """List up to KEYS_SHOWN keys of a slot across all databases, with their type, TTL and size."""
-    slot = request.path_params["slot"]
-    if slot >= SLOTS:
-        raise HTTPException(404, f"Slot must be between 0 and {SLOTS - 1}.")
-    databases = DATABASE_LINE.findall((await session.call("INFO", "keyspace")).decode())
-    groups = await _key_groups(session)
-    keys: list[tuple[int, bytes]] = []
-    answers: list[Any] = []
-    for database in map(int, databases or ("0",)):  # scan even if empty, so that ACLs apply
-        names = (await _scan(session, database, slot, groups))[: KEYS_SHOWN - len(keys)]
-        questions = [
-            question
-            for key in names
-            for question in (("TYPE", key), ("PTTL", key), ("MEMORY", "USAGE", key))
-        ]
-        keys += [(database, key) for key in names]
-        answers += await _in_database(session, database, *questions) if names else []
-    found = []
-    for at, (database, key) in enumerate(keys):
-        kind, ttl, size = (
-            None if isinstance(answer, Refusal) else answer
-            for answer in answers[3 * at : 3 * at + 3]
-        )
-        found.append(
-            {
-                "key": readable(key),
-                "database": database,
-                "type": kind.decode() if kind else None,
-                "ttl": ttl / 1000 if ttl is not None and ttl >= 0 else None,
-                "memory": size,
-            }
-        )
-    return JSONResponse({"keys": found, "complete": len(found) < KEYS_SHOWN})
-
-
-async def _in_database(session: Session, database: int, *commands: Sequence[Word]) -> Sequence[Any]:
-    """Run commands in a database and return their replies, including errors.
-
-    Raises Refusal if SELECT fails, because the pipelined commands have then run in database 0.
-    """
-    if database == 0:
-        return await session.run(*commands)
-    selected, *replies, _ = await session.run(("SELECT", database), *commands, ("SELECT", 0))
-    if isinstance(selected, Refusal):
-        raise selected
-    return replies
-
-
-async def _scan(session: Session, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
-    """Return keys from one slot of a database, using SCAN. Raises Refusal.
-
-    The scan stops once it has KEYS_SHOWN keys, or after SCAN_STEPS_MAX calls. `groups` has the
-    server's hashing rules, which are needed to compute a key's slot.
-    """
-    found: list[bytes] = []
-    cursor = slot  # the server's SCAN visits the slots in order, and cursor N starts at slot N
-    for _ in range(SCAN_STEPS_MAX):
-        (reply,) = await _in_database(session, database, ("SCAN", cursor, "COUNT", KEYS_SHOWN))
-        if isinstance(reply, Refusal):
-            raise reply
-        cursor = int(reply[0])
-        found += [key for key in reply[1] if key_slot(key, groups) == slot]
-        if cursor == 0 or cursor % SLOTS != slot or len(found) >= KEYS_SHOWN:
-            break
-    return found
-
-
-async def top_keys(request: Request, session: Session) -> Response:
-    """Return the largest keys, and the keys with the most operations."""
-    found: dict[str, list[dict[str, Any]]] = {"largest": [], "busiest": []}
-    info = parse_info((await session.call("INFO", "topkeys")).decode())
-    groups = await _key_groups(session)
-    for name, value in info.items():
-        kind, _, _ = name.partition("_")
-        fields, _, escaped = value.partition(",key=")
-        key = unescaped(escaped)
-        slot = key_slot(key, groups)
-        found[kind].append({**parse_fields(fields), "key": readable(key), "slot": slot})
-    return JSONResponse(found)
-
-
 # Slow log, clients, configuration
 
 
 async def slow_log(request: Request, session: Session) -> Response:
     """Return the newest slow log entries."""
-    entries = await session.call("SLOWLOG", "GET", SLOW_SHOWN)
+    entries = await session.read("SLOWLOG", "GET", SLOW_SHOWN)
     return JSONResponse(
         [
             {
@@ -171,7 +56,7 @@ async def slow_log(request: Request, session: Session) -> Response:
 
 async def clients(request: Request, session: Session) -> Response:
     """List the connections that use the most memory."""
-    text = (await session.call("CLIENT", "LIST")).decode("utf-8", "surrogateescape")
+    text = (await session.read("CLIENT", "LIST")).decode("utf-8", "surrogateescape")
     found: list[dict[str, Any]] = []
     for fields in parse_clients(text):
         found.append(
@@ -186,7 +71,7 @@ async def clients(request: Request, session: Session) -> Response:
 
 async def configuration(request: Request, session: Session) -> Response:
     """List the directives from CONFIG GET with their values and defaults, masking passwords."""
-    words = await session.call("CONFIG", "GET", "*", *OWN_SECRETS)
+    words = await session.read("CONFIG", "GET", "*", *OWN_SECRETS)
     found = []
     for name, value in zip(words[::2], words[1::2], strict=True):
         directive = BY_NAME.get(name.decode())
@@ -194,10 +79,13 @@ async def configuration(request: Request, session: Session) -> Response:
             continue
         secret = Mark.SENSITIVE in directive.marks
         default = directive.kind.show(directive.default_value())
+        text = value.decode("utf-8", "surrogateescape")
         found.append(
             {
                 "name": name.decode(),
                 "value": HIDDEN if secret and value else readable(value),
+                # The whole value, unless a text field cannot hold it or must not show it.
+                "editable": text if text.isprintable() and not (secret and value) else None,
                 "default": default,
                 "fixed": Mark.IMMUTABLE in directive.marks,  # a change needs a restart
                 "secret": secret,

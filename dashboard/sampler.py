@@ -23,7 +23,7 @@ from dashboard.history import History, SlotHistory
 from dashboard.latency import SECTION, CommandLatency
 from dashboard.replication_history import ReplicationHistory
 from dashboard.shard_history import RANGES, Timeline
-from dashboard.stats import SECTIONS, InfoSample, shown, slot_columns
+from dashboard.stats import SECTIONS, InfoSample, has_answered, shown, slot_columns
 from shardctl.common.client import ProtocolError
 from shardctl.common.status import SERVING, parse_info
 from shardctl.diagnosis.checks.catalog import diagnose
@@ -125,10 +125,12 @@ class Sampler:
             self._viewers -= 1
 
     async def frames(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield the latest stats for the page, immediately and then after each sample.
+        """Yield the stats for the page after each sample, and at once if they are fresh.
 
         If sampling failed, yield {"problem": error message} and the alerts instead.
         """
+        if not self.problem:
+            await self.refresh()
         while True:
             if self.problem:
                 diagnosis = diagnose(Reading.refused(time.time(), self.problem))
@@ -170,7 +172,9 @@ class Sampler:
             if time.monotonic() - self._slots_at > WATCHED_SECONDS:
                 self._slots = slot_columns(await self.text("slotstats"))
                 self._slots_at = time.monotonic()
-                self.slot_history.add(time.time(), self._slots)
+                # The slots of a shard that has not answered would look empty.
+                if self.look is not None and all(map(has_answered, self.look.status.shards)):
+                    self.slot_history.add(time.time(), self._slots)
             return self._slots
 
     async def _connected(self) -> Connection:

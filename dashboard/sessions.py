@@ -1,12 +1,14 @@
 """Manages dashboard sessions. Each belongs to an ACL user and has its own server connection.
 
 The panels' reads and actions run as that user, so the server's ACLs apply. Signing in requires the
-right to run INFO. The dashboard checks other permissions only to decide which buttons to show.
+right to run INFO. The dashboard looks up other permissions only to decide which buttons to show,
+and to avoid sending reads that would be denied, since denials raise alerts.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -14,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
+from shardctl.common.escaping import printable
 
 IDLE_SECONDS_MAX: Final = 12 * 3600.0
 """A session expires after this long without a request."""
@@ -35,6 +38,9 @@ RIGHTS: Final[dict[str, tuple[Word, ...]]] = {
 }
 """The page's actions, each with a command for testing the user's permission with ACL DRYRUN."""
 
+Ask = Callable[[Sequence[Sequence[Word]]], Awaitable[list[Any]]]
+"""Pipelines commands, like `Connection.pipeline`."""
+
 
 class Session:
     """A signed-in browser's credentials, CSRF token, permissions and connection to the server."""
@@ -42,8 +48,7 @@ class Session:
     def __init__(self, credentials: Credentials, target: Callable[[], Target]) -> None:
         self.credentials = credentials
         self.csrf = secrets.token_urlsafe(24)
-        self.rights: dict[str, bool] = dict.fromkeys(RIGHTS, False)
-        self.lacks_rights = False  # a busy script has prevented their lookup
+        self._ask: Ask | None = None  # a connection that may run ACL DRYRUN
         self.seen_at = time.monotonic()
         self.used_at = self.seen_at  # when the connection was last used
         self._checked_at = self.seen_at
@@ -101,16 +106,57 @@ class Session:
 
     async def call(self, *words: Word) -> Any:
         """Run one command and return its reply. Raises Refusal, OSError."""
-        reply = (await self.run(words))[0]
-        if isinstance(reply, Refusal):
-            raise reply
-        return reply
+        return _checked((await self.run(words))[0])
+
+    async def rights(self, own: Ask) -> dict[str, bool]:
+        """Look up which of the page's actions this user may take now.
+
+        `own` is the dashboard's connection. The user's comes second, because a denied ACL DRYRUN
+        shows up in ACL LOG.
+        """
+        askers: tuple[Ask, Ask] = own, lambda commands: self.run(*commands)
+        for ask in askers:
+            self._ask = ask
+            if (await self._verdicts([("INFO",)]))[0] is not None:
+                verdicts = await self._verdicts(list(RIGHTS.values()))
+                return {name: one == b"OK" for name, one in zip(RIGHTS, verdicts, strict=True)}
+        self._ask = None
+        return dict.fromkeys(RIGHTS, False)
+
+    async def _verdicts(self, commands: Sequence[Sequence[Word]]) -> list[bytes | None]:
+        """Return ACL DRYRUN's reply for each command, or None where it gives none."""
+        replies: list[Any] = [None] * len(commands)
+        if self._ask is not None:
+            with contextlib.suppress(Refusal, OSError):
+                prefix = "ACL", "DRYRUN", self.credentials.name
+                replies = await self._ask([(*prefix, *words) for words in commands])
+        if any(isinstance(one, Refusal) and one.is_forbidden for one in replies):
+            self._ask = None
+        return [one if isinstance(one, bytes) else None for one in replies]
+
+    async def read_all(self, *commands: Sequence[Word]) -> list[Any]:
+        """Like `run`, but a command that the server would deny is refused without being sent."""
+        verdicts = await self._verdicts(commands)
+        denials = [None if one in (None, b"OK") else one for one in verdicts]
+        permitted = [words for words, denial in zip(commands, denials, strict=True) if not denial]
+        replies = iter(await self.run(*permitted))
+        return [Refusal(f"NOPERM {printable(one)}") if one else next(replies) for one in denials]
+
+    async def read(self, *words: Word) -> Any:
+        """Run one command as `read_all` does, and return its reply. Raises Refusal, OSError."""
+        return _checked((await self.read_all(words))[0])
 
     def rest(self) -> None:
         """Close the connection; the next command opens another one."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+
+def _checked(reply: Any) -> Any:
+    if isinstance(reply, Refusal):
+        raise reply
+    return reply
 
 
 Found = TypeVar("Found")
@@ -184,15 +230,10 @@ class Sessions:
         """Return the credentials of all sessions."""
         return [session.credentials for session in self._by_secret.values()]
 
-    async def enter(
-        self,
-        credentials: Credentials,
-        ask: Callable[..., Awaitable[Any]] | None = None,
-    ) -> tuple[str, Session]:
+    async def enter(self, credentials: Credentials) -> tuple[str, Session]:
         """Sign in, and return the cookie secret and the new session. Raises Refusal, OSError.
 
-        The user must be allowed to run INFO. `ask` runs a command on the dashboard's own
-        connection, and is used to look up the user's other permissions.
+        The user must be allowed to run INFO.
         """
         async with self._attempts:
             session = Session(credentials, self._target)
@@ -202,7 +243,6 @@ class Sessions:
                 session.rest()
                 if not refusal.is_busy:
                     raise
-        session.rights = await self.rights(session, ask)
         # Close the connection: a health check that fetches the page never uses its session again.
         session.rest()
         while len(self._by_secret) >= SESSIONS_MAX:
@@ -210,26 +250,6 @@ class Sessions:
         secret = secrets.token_urlsafe(32)
         self._by_secret[secret] = session
         return secret, session
-
-    async def rights(
-        self, session: Session, ask: Callable[..., Awaitable[Any]] | None
-    ) -> dict[str, bool]:
-        """Look up which of the page's actions a session's user may take."""
-        rights, session.lacks_rights = dict.fromkeys(RIGHTS, False), False
-        for name, words in RIGHTS.items():
-            call = "ACL", "DRYRUN", session.credentials.name, *words
-            # Try the user's own connection last, because a denied ACL DRYRUN shows up in ACL LOG.
-            for asked in (ask, session.call):
-                if asked is None:
-                    continue
-                try:
-                    rights[name] = await asked(*call) == b"OK"
-                    break
-                except (Refusal, OSError) as error:
-                    session.lacks_rights |= isinstance(error, Refusal) and error.is_busy
-            else:
-                break  # neither user may run ACL DRYRUN, so the rest would fail too
-        return rights
 
     def forget(self, secret: str) -> None:
         """End the session with this cookie secret, if there is one, and close its connection."""

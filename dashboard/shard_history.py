@@ -29,6 +29,8 @@ SERIES: Final = (
     Series("p99", "Latency (p99)", "microseconds", peak=True, overview=True),
     Series("cpu", "CPU", "percent", overview=True),
     Series("memory", "Data memory", "bytes", overview=True),
+    Series("evicted", "Evicted keys per second", "count", overview=True),
+    Series("expired", "Expired keys per second", "count", overview=True),
     Series("resident", "RSS", "bytes"),
     Series("keys", "Keys", "count"),
     Series("p50", "Latency (p50)", "microseconds"),

@@ -51,7 +51,7 @@ class Line:
 
 async def moves(request: Request, session: Session) -> Response:
     """List the slot migrations since the server started, newest first."""
-    return JSONResponse(json.loads(await session.call("SHARDIS", "MOVES"))[::-1])
+    return JSONResponse(json.loads(await session.read("SHARDIS", "MOVES"))[::-1])
 
 
 async def plan(request: Request, session: Session) -> Response:

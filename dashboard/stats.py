@@ -141,11 +141,15 @@ def shown(
     # Pad with empty histograms for the shards that were added after `window` was taken.
     then: list[Histogram] = [*window.histograms, *({} for _ in look.histograms)]
     recent = [grown(now, old) for now, old in zip(look.histograms, then, strict=False)]
+    seconds = max(look.at - before.at, 0.001)
+    earlier = {shard["pid"]: shard for shard in before.status.shards}
     shards = [
-        {**_process(shard), **_shard(shard), **_latency(histogram)}
+        _process(shard)
+        | _shard(shard)
+        | _latency(histogram)
+        | _removals(shard, earlier.get(shard["pid"]), seconds)
         for shard, histogram in zip(status.shards, recent, strict=True)
     ]
-    seconds = max(look.at - before.at, 0.001)
     own_calls = look.polls.sent - window.polls.finished
     hits, misses = look.since(window, "keyspace_hits"), look.since(window, "keyspace_misses")
     return {
@@ -257,6 +261,11 @@ def _memory(look: InfoSample) -> dict[str, Any]:
     }
 
 
+def has_answered(process: Process) -> bool:
+    """Return whether a process has reported its figures. If not, INFO has zeros for them."""
+    return process["state"] in ("up", "leaving")
+
+
 def _process(process: Process) -> dict[str, Any]:
     return {
         "index": process["index"],
@@ -264,14 +273,15 @@ def _process(process: Process) -> dict[str, Any]:
         "pid": process["pid"],
         "cpu": process["cpu_percent"],
         "ops": process["ops_per_second"],
-        "resident": process["rss"],
+        "resident": process["rss"] if has_answered(process) else None,
         "restarts": process.get("restarts", 0),
     }
 
 
 def _shard(shard: Process) -> dict[str, Any]:
     return {
-        "memory": shard["used_memory"],
+        "has_answered": has_answered(shard),
+        "memory": shard["used_memory"] if has_answered(shard) else None,
         "keys": shard["keys"],
         "slots": shard["slots"],
         "clients": shard["connections"],
@@ -280,6 +290,16 @@ def _shard(shard: Process) -> dict[str, Any]:
         "unsynced": shard["unsynced_ms"],
         "saved": shard["saved_perc"],
     }
+
+
+def _removals(shard: Process, before: Process | None, seconds: float) -> dict[str, float | None]:
+    """Return a shard's evictions and expiries per second, or None where they are unknown."""
+    rates: dict[str, float | None] = dict.fromkeys(("evicted", "expired"))
+    if before is not None and has_answered(shard) and has_answered(before):
+        for name in rates:
+            increase = shard.get(name, 0) - before.get(name, 0)
+            rates[name] = increase / seconds if increase >= 0 else None  # CONFIG RESETSTAT
+    return rates
 
 
 def _latency(histogram: Histogram) -> dict[str, float | None]:

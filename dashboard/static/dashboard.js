@@ -1,7 +1,8 @@
 // The page: begins with what the dashboard remembers, and follows the server from then on.
 
+import * as config from "./config.js";
 import { find, say } from "./dom.js";
-import { duration } from "./format.js";
+import { clock, duration } from "./format.js";
 import * as moves from "./moves.js";
 import * as nodes from "./nodes.js";
 import * as panels from "./panels.js";
@@ -13,16 +14,39 @@ import * as slots from "./slots.js";
 import * as tiles from "./tiles.js";
 
 const RETRY_SECONDS = 2;
+const STALE_SECONDS = 5; // a frame is due every second, or later if INFO waits for a busy process
 let events = null;
 let wasBusy = false;
+let last = null; // the latest frame with stats
+let watchdog = 0;
+
+/** Mark the whole page as out of date, until the next frame with stats. */
+function expire(report) {
+  clearTimeout(watchdog);
+  document.body.classList.add("stale");
+  document.title = `(stale) shardis ${last?.server.port ?? ""}`;
+  processes.warn({ alerts: [], ...report }, last && clock(last.time));
+  if (!last) return;
+  processes.expire(last);
+  tiles.expire(last.time);
+  shards.expire();
+}
+
+function watch() {
+  clearTimeout(watchdog);
+  watchdog = setTimeout(() => expire({ problem: "The server is not responding." }), STALE_SECONDS * 1000);
+}
 
 function update(frame) {
   if (frame.problem) {
-    processes.warn(frame);
+    expire(frame);
     wasBusy ||= frame.alerts.some((alert) => alert.name === "script");
     return;
   }
-  if (wasBusy) begin().then(panels.refresh); // the user's permissions may be unknown so far
+  last = frame;
+  watch();
+  document.body.classList.remove("stale");
+  if (wasBusy) reload(); // the user's permissions may be unknown so far
   wasBusy = false;
   const { server } = frame;
   say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · ${frame.replication.role} · version ${server.version} (Redis ${server.redis}) · up ${duration(server.uptime)}`);
@@ -35,6 +59,7 @@ function update(frame) {
   replication.update(frame);
   slots.update(frame);
   moves.update(frame);
+  config.update(frame);
   const save = find("#save");
   save.disabled = frame.saving.in_background;
   say(save, save.disabled ? "Saving..." : "Save snapshot");
@@ -46,8 +71,7 @@ function follow() {
   events = new EventSource("/events");
   events.onmessage = (event) => update(JSON.parse(event.data));
   events.onerror = () => {
-    find("#health").dataset.level = "critical";
-    say(find("#health"), "Connection lost, reconnecting");
+    expire({ problem: "Connection lost, reconnecting." });
     if (events.readyState === EventSource.CLOSED) setTimeout(begin, RETRY_SECONDS * 1000);
   };
 }
@@ -69,10 +93,16 @@ async function begin() {
   follow();
 }
 
+const reload = () => begin().then(panels.reload);
+
+document.addEventListener("denied", reload); // the user's rights have changed
+
 // A browser has six connections for all pages of a server: one that nobody sees needs none.
 document.addEventListener("visibilitychange", () => {
-  if (document.hidden) events?.close();
-  else begin().then(panels.refresh);
+  if (!document.hidden) return reload();
+  events?.close();
+  expire({ problem: "Reconnecting." });
+  document.title = `shardis ${last?.server.port ?? ""}`; // a tab in the background claims nothing
 });
 
 function repaint() {
@@ -107,6 +137,7 @@ find("#leave").addEventListener("click", async () => {
 // The page's controls can be used once they do something.
 for (const control of document.querySelectorAll(":disabled")) control.disabled = false;
 
+watch();
 await begin();
 slots.begin();
 panels.refresh();

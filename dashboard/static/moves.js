@@ -2,7 +2,7 @@
 
 import { element, fill, find, say } from "./dom.js";
 import { count, short } from "./format.js";
-import { allow, ask, confirm, field, session } from "./session.js";
+import { allow, ask, confirm, field, Forbidden, session } from "./session.js";
 
 const REFRESH_SECONDS = 5;
 const REFRESH_BUSY_SECONDS = 0.5;
@@ -27,12 +27,12 @@ export async function refresh() {
       busy = jobs.some(isUnderWay);
       tell(jobs.filter(isUnderWay));
       heard(jobs);
-      return jobs;
     }
-  } finally {
-    clearTimeout(timer);
-    timer = setTimeout(() => refresh().catch(() => {}), 1000 * (busy ? REFRESH_BUSY_SECONDS : REFRESH_SECONDS));
+  } catch (error) {
+    if (error instanceof Forbidden) return; // repeated denials would raise an alert
   }
+  clearTimeout(timer);
+  timer = setTimeout(refresh, 1000 * (busy ? REFRESH_BUSY_SECONDS : REFRESH_SECONDS));
 }
 
 /** One line beside the slots for all that moves. */
@@ -47,7 +47,7 @@ function tell(jobs) {
 const begin = async (moves) => {
   await ask("moves", { moves });
   find("#tab-moves").click();
-  refresh().catch(() => {});
+  refresh();
 };
 
 const PLAN = [
@@ -121,14 +121,14 @@ export function stayButton(job) {
 export function update({ shape, shards: running }) {
   isAuto = shape.mode === "auto";
   shards = Math.max(running.length, shape.mode === "fixed" ? 0 : shape.max ?? 0);
-  if (shape.resizing && session.rights.move && find("#moving").hidden) refresh().catch(() => {});
+  if (shape.resizing && session.rights.move && find("#moving").hidden) refresh();
 }
 
 /** Follow the moves if this user may; `callback` hears of them. */
 export function start(callback) {
   heard = callback;
   for (const name of ["#rebalance", "#move", "#tab-moves", "#slot-move"]) find(name).hidden = !session.rights.move;
-  if (session.rights.move) refresh().catch(() => {});
+  if (session.rights.move) refresh();
   else clearTimeout(timer);
 }
 

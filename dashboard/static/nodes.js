@@ -2,7 +2,7 @@
 
 import { element, fill, find, say } from "./dom.js";
 import { count } from "./format.js";
-import { ask } from "./session.js";
+import { ask, Forbidden } from "./session.js";
 
 const SLOTS = 16384;
 const LEVELS = { online: "good", failed: "critical" };
@@ -47,10 +47,10 @@ export async function update(frame) {
   panel.hidden = !frame.server.cluster_node;
   if (panel.hidden || asking) return;
   asking = true;
-  const answer = await ask("nodes").catch((error) => ({ summary: error.message, nodes: [], served: null }));
+  const answer = await ask("nodes").catch((error) => ({ error, summary: error.message, nodes: [], served: null }));
   const { state, summary, nodes } = answer;
   served = answer.served;
-  asking = false;
+  asking = answer.error instanceof Forbidden; // repeated denials would raise an alert
   const online = state === "ok" && nodes.every((row) => row.health === "online");
   mark(find("#nodes-summary"), state === "fail" ? "critical" : online ? "good" : "warning", summary);
   fill(table, COLUMNS, nodes, (row) => row.id, (row) => (row.role === "replica" ? "second" : ""));

@@ -1,11 +1,12 @@
 // The tabs: keys, slow log, clients, configuration. Only the one that is open is asked for.
 
+import * as config from "./config.js";
 import { drawCrossShard } from "./cross-shard.js";
 import { element, explainEmpty, fill, find } from "./dom.js";
 import { bytes, clock, count, duration, known, microseconds, short, typeName } from "./format.js";
 import { drawIndexes } from "./indexes.js";
 import * as moves from "./moves.js";
-import { ask, confirm, field, session } from "./session.js";
+import { ask, confirm, Forbidden, session } from "./session.js";
 import { open } from "./slots.js";
 
 const REFRESH_SECONDS = 5;
@@ -56,13 +57,7 @@ const MOVES = [
   { title: "", wide: true, text: (row) => row.error },
   { title: "", node: (row) => moves.stayButton(row) },
 ];
-const CONFIG = [
-  { title: "Directive", left: true, code: true, text: (row) => row.name },
-  { title: "Value", wide: true, code: true, text: (row) => row.value || '""', mark: (row) => (row.value === row.default || row.secret ? "" : "high") },
-  { title: "Default", wide: true, code: true, text: (row) => (row.value === row.default ? "" : row.default || '""') },
-  { title: "", left: true, text: (row) => (row.idle ? "no effect" : row.fixed ? "requires restart" : "") },
-  { title: "", node: (row) => changeButton(row) },
-];
+const CONFIG = config.columns((name) => found?.find((one) => one.name === name), refresh);
 
 const VIEWS = {
   keys: {
@@ -70,7 +65,7 @@ const VIEWS = {
     draw(found, place) {
       if (!found.largest.length && !found.busiest.length) return nothing(place, "No keys found yet, or this user lacks permission to list them.");
       const [largest, busiest] = tables(place, 2, "pair");
-      const id = (row) => `${row.db} ${row.slot} ${row.key}`;
+      const id = (row) => `${row.db} ${row.id}`;
       list(largest, LARGEST, found.largest, (row) => row.key, id, "The background scan has not found any keys yet.");
       list(busiest, BUSIEST, found.busiest, (row) => row.key, id, "No key was used often enough to be sampled in the last 10 seconds.");
     },
@@ -158,8 +153,9 @@ function nothing(place, text) {
   place.replaceChildren(element("p", { class: "nothing" }, text));
 }
 
+const shortened = (key) => (key.length > 200 ? `${key.slice(0, 100)}…${key.slice(-50)}` : key);
 const keyButton = (row) =>
-  element("button", { class: "plain code", title: row.key, click: () => open(row.slot) }, row.key || '""');
+  element("button", { class: "plain code", title: row.key, click: () => open(row.slot, row.id) }, shortened(row.key) || '""');
 
 function killButton(row) {
   if (!session.rights.kill) return "";
@@ -175,25 +171,6 @@ function killButton(row) {
       yes: "Disconnect", action,
     }),
   }, "Disconnect");
-}
-
-function changeButton(row) {
-  if (!session.rights.configure || row.fixed || row.idle) return "";
-  const action = async (value) => {
-    await ask("config", { name: row.name, value });
-    refresh();
-  };
-  return element("button", {
-    "aria-label": `Change ${row.name}`,
-    click: () => {
-      const now = found.find((one) => one.name === row.name) || row;
-      confirm({
-        title: `Change ${row.name}`, content: [field("New value", now.secret ? "" : now.value)],
-        text: "Takes effect immediately. Run CONFIG REWRITE to keep the change after a restart.",
-        yes: "Change", action,
-      });
-    },
-  }, "Change");
 }
 
 function draw() {
@@ -214,9 +191,16 @@ export async function refresh() {
     if (asked !== view) return;
     found = null;
     nothing(panel, error.message);
+    if (error instanceof Forbidden) return; // repeated denials would raise an alert
   }
   clearTimeout(timer);
   timer = setTimeout(refresh, REFRESH_SECONDS * 1000);
+}
+
+/** Rebuild the open tab, whose buttons depend on the user's rights. */
+export function reload() {
+  panel.dataset.view = "";
+  return refresh();
 }
 
 function show(tab) {

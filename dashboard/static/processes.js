@@ -4,7 +4,7 @@ import { element, fill, find, say } from "./dom.js";
 import { bytes, clock, count, known, microseconds, percent, short } from "./format.js";
 import { swatch } from "./chart.js";
 
-const LEVELS = { up: "good", leaving: "good", loading: "warning", busy: "warning" };
+const LEVELS = { unknown: "unknown", up: "good", leaving: "good", loading: "warning", busy: "warning" };
 const SKEW_LABELS = { ops: "commands", memory: "data", keys: "keys" };
 let skew = {};
 
@@ -42,7 +42,7 @@ const COMMANDS = [
 ];
 
 let saving = {};
-const fsync = (row) => (!saving.log ? "off" : row.unsynced ? `${(row.unsynced / 1000).toFixed(1)} s` : "synced");
+const fsync = (row) => (!saving.log ? "off" : !row.has_answered ? "–" : row.unsynced ? `${(row.unsynced / 1000).toFixed(1)} s` : "synced");
 const snapshot = (row) => (saving.in_background ? percent(Math.min(row.saved, 100)) : "–");
 
 const lastSnapshot = () => (saving.has_saved
@@ -58,15 +58,18 @@ function name({ kind, index }) {
 export const shardStats = (row) =>
   PROCESSES.filter((column) => column.text).map((column) => [column.title, column.text({ ...row, kind: "shard" })]);
 
-export function update(frame) {
-  ({ saving } = frame);
-  skew = frame.alerts.some((alert) => alert.name === "skew") ? frame.skew : {}; // otherwise it harms nobody
+/** A process whose frame is out of date. Sizes remain as last seen, but its state and rates mean nothing. */
+export const outdated = (row) => ({ ...row, state: "unknown", has_answered: false, cpu: null, ops: null, p50: null, p99: null });
+
+export const expire = (frame) => drawProcesses(frame, outdated);
+
+function drawProcesses(frame, change = (row) => row) {
   const rows = [
     ...frame.shards.map((one) => ({ ...one, kind: "shard" })),
     ...frame.workers.map((one) => ({ ...one, kind: "worker" })),
     ...(frame.replicator ? [{ ...frame.replicator, kind: "replicator" }] : []),
     { ...frame.router, kind: "router" },
-  ];
+  ].map(change);
   const table = find("#processes table");
   fill(table, PROCESSES, rows, (row) => row.kind + row.index,
     (row, at) => (row.kind === "shard" ? "" : rows[at - 1].kind === row.kind ? "second" : "second rule"));
@@ -75,6 +78,12 @@ export function update(frame) {
     state.dataset.level = LEVELS[row.state] || "critical";
     say(state, row.state);
   });
+}
+
+export function update(frame) {
+  ({ saving } = frame);
+  skew = frame.alerts.some((alert) => alert.name === "skew") ? frame.skew : {}; // otherwise it harms nobody
+  drawProcesses(frame);
   const called = Object.entries(skew).map(([figure, one]) =>
     `shard ${one.shard} has ${one.ratio.toFixed(1)}× its share of the ${SKEW_LABELS[figure]}`);
   say(find("#skew"), called.length ? `Skew: ${called.join(", ")}` : "");
@@ -97,23 +106,23 @@ function explainShape({ shape, shards }) {
   say(find("#shape span"), `${shape.reason}. ${shape.outlook.replace(/\.$/, "")}.`);
 }
 
-/** Show the results of the health checks. A frame with a `problem` has no stats. */
-export function warn({ alerts, advice, unchecked, server, problem }) {
+/** Show the results of the health checks. A frame with a `problem` has no stats, and those shown are from `since`. */
+export function warn({ alerts, advice, unchecked, server, problem }, since) {
   const health = find("#health");
   const worst = problem ? "critical" : alerts[0]?.level || "good";
   health.dataset.level = worst;
   const many = alerts.length > 1 ? `${alerts.length} alerts` : "1 alert";
-  if (problem) say(health, alerts[0]?.text || problem);
+  if (problem) say(health, alerts[0]?.text || problem.replace(/\.$/, ""));
   else if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
   else say(health, worst === "good" ? "Healthy" : many);
   const list = find("#alerts ul");
-  const signature = JSON.stringify([alerts, advice, unchecked]);
+  const signature = JSON.stringify([alerts, advice, unchecked, problem]);
   if (list.dataset.shown === signature) return;
   list.dataset.shown = signature;
   const quiet = (text) => element("li", { class: "quiet" }, text);
   const wasOpen = list.querySelector("details")?.open;
   list.replaceChildren(...alerts.map(finding));
-  if (problem) return list.append(quiet(`The stats on this page are not current. ${problem}`));
+  if (problem) return list.append(element("li", { class: "problem" }, `The stats on this page are not current${since ? `: they are from ${since}` : ""}. ${problem}`));
   if (!alerts.length) list.append(quiet("No active alerts."));
   const skipped = unchecked.flatMap((one) => one.names).length;
   if (!advice.length && !skipped) return;

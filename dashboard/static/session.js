@@ -4,12 +4,17 @@ import { element, find, say } from "./dom.js";
 
 export const session = { user: "", rights: {}, csrf: "" };
 
+export class Unreachable extends Error {}
+export class Forbidden extends Error {}
+
 /** The answer of the dashboard, or an Error with its words. A body makes it an action. */
 export async function ask(path, body) {
   const answer = await fetch(`/api/${path}`, body && {
     method: "POST",
     headers: { "content-type": "application/json", "x-csrf-token": session.csrf },
     body: JSON.stringify(body),
+  }).catch(() => {
+    throw new Unreachable("Cannot reach the dashboard.");
   });
   if (answer.status === 401) {
     location.reload(); // the session is over
@@ -17,7 +22,8 @@ export async function ask(path, body) {
   }
   if (answer.headers.get("content-type") === "application/octet-stream") return answer.arrayBuffer();
   const found = await answer.json();
-  if (!answer.ok) throw new Error(found.error);
+  if (answer.status === 403 && body) document.dispatchEvent(new Event("denied"));
+  if (!answer.ok) throw new (answer.status === 403 ? Forbidden : Error)(found.error);
   return found;
 }
 
@@ -30,8 +36,10 @@ dialog.querySelector("footer button").addEventListener("click", () => dialog.clo
 dialog.querySelector("form").addEventListener("submit", async (event) => {
   event.preventDefault();
   yesButton.disabled = true;
+  const action = act;
   try {
-    await act(...[...fields.querySelectorAll("input, select")].map((one) => one.value));
+    await action(...[...fields.querySelectorAll("input, select")].map((one) => one.value));
+    if (act !== action) return; // it has asked another question
     dialog.close();
   } catch (error) {
     say(find("#confirm-problem"), error.message);
@@ -57,7 +65,7 @@ export function confirm({ title, text, yes, content = [], action, ready = true }
   fields.replaceChildren(...content);
   allow(ready);
   act = action;
-  dialog.showModal();
+  if (!dialog.open) dialog.showModal();
   (fields.querySelector("input, select") || dialog.querySelector("footer button")).focus();
 }
 

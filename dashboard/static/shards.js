@@ -3,7 +3,7 @@
 import { Chart, swatch } from "./chart.js";
 import { element, find, say } from "./dom.js";
 import { History, seconds } from "./history.js";
-import { shardStats } from "./processes.js";
+import { outdated, shardStats } from "./processes.js";
 
 const SLOT_RANGES_MAX = 12;
 
@@ -51,6 +51,11 @@ export function update(next) {
   frame = next;
   if (dialog.open) describe();
   history.refresh();
+}
+
+export function expire() {
+  frame = { ...frame, shards: frame.shards.map(outdated) };
+  if (dialog.open) describe();
 }
 
 find("main").addEventListener("click", ({ target }) => {

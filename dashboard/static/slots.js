@@ -20,6 +20,7 @@ let ranges = [];
 let measure = "owner";
 let grid = { columns: 512, rows: 32 };
 let chosen = null;
+let silent = {}; // the state of each shard that has not answered, whose slots would look empty
 
 /** Whole columns that fill the width; narrow windows have fewer and higher ones. */
 function fit(width) {
@@ -48,12 +49,13 @@ function draw() {
   };
   // By owner, a slot is the more its shard's colour the more keys it has.
   const shades = new Map([...new Set(owners)].map((shard) => [shard, shard < 0 ? [empty] : shadesOf(shard)]));
+  const stripes = [word(channels("--critical")), word(ground)];
   const { rank, least, most } = ranking(values, heat ? heat.length : 33);
   for (let slot = 0; slot < SLOTS; slot += 1) {
     const steps = heat || shades.get(owners[slot]);
-    const cell = steps[Math.min(rank(values[slot]), steps.length - 1)];
     const column = Math.floor(slot / grid.rows);
     const row = slot % grid.rows;
+    const cell = owners[slot] in silent ? stripes[(column + row) % 6 ? 1 : 0] : steps[Math.min(rank(values[slot]), steps.length - 1)];
     for (let y = tops[row]; y < tops[row + 1]; y += 1) {
       words.fill(cell, y * tape.width + lefts[column], y * tape.width + lefts[column + 1]);
     }
@@ -69,7 +71,10 @@ function draw() {
   }
   drawStrip();
   explain(least, most);
+  legend.append(...Object.keys(silent).map((shard) => element("span", { class: "problem" }, `Striped: ${silence(shard)}`)));
 }
+
+const silence = (shard) => `shard ${shard} is ${silent[shard]}`;
 
 /** Below the tape, whose slots are whose, whatever the cells show. */
 function drawStrip() {
@@ -100,7 +105,7 @@ function explain(least, most) {
 
 const describe = (slot) => [
   `Slot ${slot}${owners[slot] < 0 ? "" : `, shard ${owners[slot]}`}`,
-  ...Object.values(MEASURES).map((one) => one.show(figures[one.at][slot])),
+  ...(owners[slot] in silent ? ["size unknown"] : Object.values(MEASURES).map((one) => one.show(figures[one.at][slot]))),
 ];
 
 function slotAt(event) {
@@ -141,12 +146,13 @@ const KEYS = [
   { title: "Key", wide: true, code: true, text: (row) => row.key },
   { title: "Type", left: true, text: (row) => typeName(row.type) },
   { title: "Memory", text: (row) => bytes(row.memory) },
-  { title: "Expires in", text: (row) => (known(row.ttl) ? duration(row.ttl) : "never") },
+  { title: "Expires in", text: (row) => (!known(row.expires) ? "–" : row.expires ? duration(row.ttl) : "never") },
   { title: "Database", text: (row) => count(row.database) },
 ];
 
-/** Show a slot's keys. */
-export async function open(slot) {
+/** Show a slot's keys, starting with the one whose name in hexadecimal is `first`. */
+export async function open(slot, first) {
+  find("#slot-as-key").hidden = true;
   const place = find("#slot .scroll");
   find("#slot").dataset.slot = slot;
   say(find("#slot-title"), `Slot ${slot}`);
@@ -154,7 +160,8 @@ export async function open(slot) {
   place.replaceChildren(element("p", { class: "quiet" }, "Loading..."));
   if (!find("#slot").open) find("#slot").showModal();
   try {
-    const { keys, complete } = await ask(`slots/${slot}`);
+    if (owners[slot] in silent) throw new Error(`The keys cannot be listed while ${silence(owners[slot])}.`);
+    const { keys, complete } = await ask(`slots/${slot}${known(first) ? `?first=${first}` : ""}`);
     if (!keys.length) return place.replaceChildren(element("p", { class: "quiet" }, "This slot is empty."));
     const table = element("table");
     place.replaceChildren(table, complete ? "" : element("p", { class: "nothing" }, `Showing the first ${keys.length} keys.`));
@@ -164,12 +171,27 @@ export async function open(slot) {
   }
 }
 
-find("#find-slot").addEventListener("submit", async (event) => {
+async function openKey() {
+  const input = find("#key");
+  try {
+    const { slot, id } = await ask(`slot-of?key=${encodeURIComponent(input.value)}`);
+    open(slot, id);
+  } catch (error) {
+    input.setCustomValidity(error.message);
+    input.reportValidity();
+  }
+}
+
+find("#key").addEventListener("input", (event) => event.target.setCustomValidity(""));
+find("#slot-as-key").addEventListener("click", openKey);
+find("#find-slot").addEventListener("submit", (event) => {
   event.preventDefault();
   const text = find("#key").value;
   if (!text) return;
-  const isSlot = /^\d{1,5}$/.test(text) && Number(text) < SLOTS;
-  open(isSlot ? Number(text) : (await ask(`slot-of?key=${encodeURIComponent(text)}`)).slot);
+  if (!/^\d{1,5}$/.test(text) || Number(text) >= SLOTS) return openKey();
+  open(Number(text));
+  say(find("#slot-as-key"), `Find the key "${text}" instead`);
+  find("#slot-as-key").hidden = false;
 });
 
 find("#measure").addEventListener("change", (event) => {
@@ -180,7 +202,10 @@ find("#measure").addEventListener("change", (event) => {
 
 /** Take in whose slots are whose. */
 export function update(frame) {
-  if (JSON.stringify(frame.owners) === JSON.stringify(ranges)) return;
+  const unanswered = Object.fromEntries(frame.shards.filter((one) => !one.has_answered).map((one) => [one.index, one.state]));
+  if (JSON.stringify([frame.owners, unanswered]) === JSON.stringify([ranges, silent])) return;
+  if (Object.keys(silent).length) refresh().catch(() => {}); // the figures lack those shards
+  silent = unanswered;
   ranges = frame.owners;
   owners = new Int16Array(SLOTS).fill(-1);
   for (const [first, last, shard] of ranges) owners.fill(shard, first, last + 1);

@@ -5,11 +5,10 @@ import { bytes, clock, count, known, microseconds, percent, short } from "./form
 
 const POINTS = 360;
 const rate = (value) => `${bytes(value)}/s`;
-const keyCount = ({ keys }) => `${short(keys)} ${keys === 1 ? "key" : "keys"}`;
 const words = (name) => name.replace("_", " ");
 
 function dataParts(totals) {
-  const limit = totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : keyCount(totals);
+  const limit = totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : "no limit";
   if (!known(totals.memory_cached)) return limit;
   return `${limit}: ${bytes(totals.memory_cached)} cached, ${bytes(totals.memory_protected)} must stay`;
 }
@@ -31,7 +30,7 @@ const TILES = [
   {
     title: "Operations per second", series: ["ops"], format: short,
     value: (totals) => count(totals.ops),
-    more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} hit rate` : keyCount(totals)),
+    more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} hit rate` : "no lookups lately"),
   },
   {
     title: "Errors per second", series: ["errors"], format: short,
@@ -50,9 +49,20 @@ const TILES = [
     title: "Data memory", series: ["memory"], format: bytes,
     value: (totals) => bytes(totals.memory),
     more: (totals) => dataParts(totals) + compression(totals),
-    checks: ["memory", "undersized", "evictions"],
+    checks: ["memory", "undersized"],
     // Eviction keeps a full cache within a few percent of its limit.
     isHigh: (totals) => totals.memory_limit && totals.memory - totals.memory_uncounted > totals.memory_limit * 1.1,
+  },
+  {
+    title: "Keys", series: ["keys"], format: short,
+    value: (totals) => count(totals.keys),
+    more: (totals) => `${short(totals.expired)} expired/s`,
+  },
+  {
+    title: "Evictions per second", series: ["evicted"], format: short,
+    value: (totals) => count(totals.evicted),
+    more: (totals) => (totals.evicted ? "keys removed to free memory" : "none lately"),
+    checks: ["evictions"],
   },
   {
     title: "Free memory", series: ["memory_free"], format: bytes,
@@ -81,6 +91,7 @@ const TILES = [
 
 let columns = {};
 let totals = null;
+let staleSince = null;
 const made = TILES.map((tile) => {
   const figure = element("output");
   const chart = element("div", { class: "chart" });
@@ -116,7 +127,7 @@ function write(tile) {
   const past = known(at) && tile.plot.cursor.left >= 0 && known(columns.time?.[at]);
   if (!totals && !past) return;
   const value = past ? tile.format(columns[tile.series[0]][at]) : tile.value(totals);
-  const more = past ? clock(columns.time[at]) : tile.more(totals);
+  const more = past ? clock(columns.time[at]) : staleSince ? `as of ${clock(staleSince)}` : tile.more(totals);
   if (!tile.figure.firstChild) tile.figure.append("", element("small"));
   if (tile.figure.firstChild.data !== value) tile.figure.firstChild.data = value;
   say(tile.figure.lastChild, more);
@@ -140,6 +151,7 @@ export function begin(history) {
 /** Take in a frame; its point is the last one as it is now, or a new one. */
 export function update(frame) {
   totals = frame.totals;
+  staleSince = null;
   for (const tile of made) {
     const level = frame.alerts.find((alert) => tile.checks?.includes(alert.name))?.level;
     tile.box.dataset.level = level ?? (tile.isHigh?.(totals) ? "warning" : "good");
@@ -152,6 +164,11 @@ export function update(frame) {
     if (values.length > POINTS) values.shift();
   }
   draw();
+}
+
+export function expire(time) {
+  staleSince = time;
+  made.forEach(write);
 }
 
 export function redraw() {

@@ -8,36 +8,33 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import threading
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Page, expect
 
 from tests.support.browsing import Browser as Requests
+from tests.support.chromium import (  # noqa: F401 (fixtures)
+    LAPTOP,
+    MARKS,
+    PASSWORD,
+    PATIENCE_MS,
+    chromium,
+    new_page,
+    picture,
+    sign_in,
+)
 from tests.support.servers import Configuration, Oracle, Shardis, free_port
 
-# The headless shell is the same engine, but opens a page without first building a browser window.
-BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser")
-CHROMIUM = next(filter(None, map(shutil.which, BROWSERS)), "")
-pytestmark = [
-    pytest.mark.extended,
-    pytest.mark.usefixtures("ours_only"),
-    pytest.mark.skipif(not CHROMIUM, reason="no chromium here"),
-]
-PATIENCE_MS = 30_000
-PASSWORD = "secret"
+pytestmark = [pytest.mark.extended, *MARKS]
 MARKUP = '<img src=x onerror="document.title=1">'
-SIZES = {"laptop": (1366, 680), "desktop": (1440, 900), "narrow": (683, 900), "phone": (375, 740)}
+SIZES = {"laptop": LAPTOP, "desktop": (1440, 900), "narrow": (683, 900), "phone": (375, 740)}
 CUT_OFF = """() => [...document.querySelectorAll("html, main *, dialog[open], dialog[open] *")]
     .filter((one) => one.matches("html") || getComputedStyle(one).overflowX !== "visible")
     .filter((one) => !one.matches(".unseen") && one.scrollWidth > one.clientWidth + 1)
     .map((one) => one.outerHTML.slice(0, 80))"""
-
-expect.set_options(timeout=PATIENCE_MS)
 
 
 @pytest.fixture(scope="module")
@@ -56,45 +53,9 @@ def server() -> Iterator[tuple[Shardis, int]]:
     server.stop()
 
 
-@pytest.fixture(scope="module")
-def chromium() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(
-            executable_path=CHROMIUM, args=["--no-sandbox", "--disable-gpu"]
-        )
-        yield browser
-        browser.close()
-
-
 @pytest.fixture
-def page(server: tuple[Shardis, int], chromium: Browser) -> Iterator[Page]:
-    """A laptop-sized page. Any script error or Content Security Policy violation fails the test."""
-    width, height = SIZES["laptop"]
-    context = chromium.new_context(
-        viewport={"width": width, "height": height},
-        base_url=f"http://127.0.0.1:{server[1]}",
-        reduced_motion="reduce",
-    )
-    page = context.new_page()
-    page.set_default_timeout(PATIENCE_MS)
-    problems: list[str] = []
-    page.on("pageerror", lambda error: problems.append(str(error)))
-    page.on(
-        "console",
-        lambda message: (
-            problems.append(message.text) if "Content Security" in message.text else None
-        ),
-    )
-    yield page
-    context.close()
-    assert problems == []
-
-
-def sign_in(page: Page, user: str = "default", password: str = PASSWORD) -> None:
-    page.goto("/")
-    page.get_by_label("User").fill(user)
-    page.get_by_label("Password").fill(password)
-    page.get_by_role("button", name="Sign in").click()
+def page(server: tuple[Shardis, int], new_page) -> Page:  # noqa: F811
+    return new_page(server[1])
 
 
 def test_the_password_decides(page: Page) -> None:
@@ -226,6 +187,7 @@ def test_an_alert_has_the_width_marks_its_tile_and_links_to_its_entry(server, pa
 
 def test_big_and_hot_keys_are_two_tables_and_say_why_they_are_empty(page: Page) -> None:
     big = {"key": "big", "type": "string", "memory": 9, "length": 9, "db": 0, "slot": 1, "shard": 1}
+    big["id"] = b"big".hex()
     page.route("**/api/keys", lambda route: route.fulfill(json={"largest": [big], "busiest": []}))
     sign_in(page)
     largest, hot = (page.locator("#panel .pair > div").nth(at) for at in range(2))
@@ -316,7 +278,9 @@ def test_who_may_only_look_sees_no_actions(page: Page) -> None:
         expect(page.get_by_role("button", name=name)).to_be_hidden()
     expect(page.get_by_role("tab", name="Moves")).to_be_hidden()
     page.get_by_role("tab", name="Configuration").click()
-    expect(page.locator("#panel")).to_contain_text("no permissions")
+    expect(page.locator("#panel")).to_have_text(
+        "Your user needs the permission +config|get for this."
+    )
     assert page.get_by_role("button", name=re.compile("Change|Disconnect")).count() == 0
 
 
@@ -400,7 +364,6 @@ def test_only_shards_have_data_but_every_process_has_an_rss(page: Page) -> None:
     "SHARDIS_SCREENSHOTS" not in os.environ, reason="SHARDIS_SCREENSHOTS is not set"
 )
 def test_pictures(page: Page, server: tuple[Shardis, int]) -> None:
-    folder = Path(os.environ["SHARDIS_SCREENSHOTS"])
     over = threading.Event()
 
     def load() -> None:
@@ -420,7 +383,7 @@ def test_pictures(page: Page, server: tuple[Shardis, int]) -> None:
             for name, (width, height) in SIZES.items():
                 page.set_viewport_size({"width": width, "height": height})
                 page.wait_for_timeout(1500)
-                page.screenshot(path=folder / f"{name}-{theme}.png", full_page=True)
+                picture(page, f"{name}-{theme}")
     finally:
         over.set()
         loading.join()

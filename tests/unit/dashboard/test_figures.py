@@ -16,8 +16,9 @@ from dashboard.alerts import Evidence, panel
 from dashboard.app import Pages
 from dashboard.connection import Target
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
+from dashboard.keys import unescaped
 from dashboard.metrics import scrape
-from dashboard.panels import readable, unescaped
+from dashboard.panels import readable
 from dashboard.stats import InfoSample, grown, merged, percentile, shown, slot_columns
 from router.control.info.keys import escaped
 from shardctl.diagnosis.checks.catalog import CHECKS, diagnose
@@ -98,6 +99,24 @@ def test_rates_and_percentiles_are_those_between_two_looks() -> None:
     assert frame["commands"][0]["command"] == "get"
     assert (frame["commands"][0]["calls_per_second"], frame["commands"][0]["p99"]) == (1000, 9.0)
     assert frame["owners"] == [[0, 8191, 0], [8192, 16383, 1]]
+
+
+@pytest.mark.parametrize(
+    ("age", "since", "level", "text"),
+    [
+        (3599, 60, "critical", "writes since the snapshot of 1970-01-01 00:01:00 UTC"),
+        (3600, 0, "advice", "writes since the start, as there was no snapshot"),
+    ],
+)
+def test_lost_writes_are_an_alert_for_an_hour(age, since, level, text) -> None:
+    now = look(100.0 + age)
+    now.info |= {"client_pause_seconds": "0", "data_losses": "1", "last_data_loss_time": "100"}
+    now.info["last_data_loss_since"] = str(since)
+    found = panel(diagnose(Evidence().reading(now)))
+    (loss,) = (one for one in found["alerts"] + found["advice"] if one["name"] == "data_loss")
+    assert loss["level"] == level
+    assert loss["text"].startswith("A shard crashed at 1970-01-01 00:01:40 UTC")
+    assert loss["text"].endswith(text)
 
 
 def test_calls_that_are_not_timed_show_no_times() -> None:

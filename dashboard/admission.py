@@ -1,0 +1,95 @@
+"""Keeps the dashboard from lending its own way into the server to an anonymous visitor.
+
+The dashboard connects from the server's machine, as its user and with its certificate. So it may
+get in where its visitor could not: through a Unix socket, a port that requires a client
+certificate, or a loopback address. Such a visitor must sign in as a user that has a password.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import ipaddress
+import secrets
+import socket
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from starlette.requests import Request
+
+from dashboard.connection import Connection, Credentials, Refusal, Target
+from dashboard.requests import is_local
+from protocol.settings.words import bytes_of
+
+Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+PROVEN_MAX: Final = 1000
+
+
+class PasswordNeeded(Refusal):
+    """The visitor could not connect to the server directly, and has not shown a password."""
+
+
+def open_addresses(values: Mapping[str, Any]) -> frozenset[Address]:
+    """Return the addresses on which the server accepts clients that have no certificate."""
+    if not values["port"] and (not values["tls-port"] or values["tls-auth-clients"] == "yes"):
+        return frozenset()
+    found: set[Address] = set()
+    for word in values["bind"].split():
+        host = word.removeprefix("-")
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with contextlib.suppress(OSError):  # the server has skipped it too
+            name = None if host in ("*", "::*") else bytes_of(host)
+            first, *_ = socket.getaddrinfo(name, 0, family, flags=socket.AI_PASSIVE)
+            found.add(ipaddress.ip_address(first[4][0]))
+    return frozenset(found)
+
+
+def could_connect(request: Request, addresses: frozenset[Address]) -> bool:
+    """Return whether the visitor could also reach the server, which listens on `addresses`."""
+    if is_local(request):
+        return bool(addresses)
+    dialled = ipaddress.ip_address(request.scope["server"][0])
+    return any(
+        one == dialled or (one.is_unspecified and one.version == dialled.version)
+        for one in addresses
+    )
+
+
+class Admission:
+    """Decides whether a visitor may use the dashboard's connection, given the server's settings."""
+
+    def __init__(
+        self, target: Callable[[], Target], addresses: Callable[[], frozenset[Address]]
+    ) -> None:
+        self._target = target
+        self._addresses = addresses
+        self._proven: set[bytes] = set()  # digests of credentials whose password is a real one
+
+    async def require(self, request: Request, credentials: Credentials) -> None:
+        """Raise PasswordNeeded unless the visitor could connect directly or knows a password.
+
+        Raises Refusal if the password is wrong, and OSError if the server is unreachable.
+        """
+        if could_connect(request, self._addresses()):
+            return
+        digest = hashlib.sha256(repr((credentials.name, credentials.password)).encode()).digest()
+        if digest in self._proven:
+            return
+        if not credentials.password or not await self._is_real(credentials):
+            raise PasswordNeeded("NOAUTH Authentication required.")
+        if len(self._proven) >= PROVEN_MAX:
+            self._proven.pop()
+        self._proven.add(digest)
+
+    async def _is_real(self, credentials: Credentials) -> bool:
+        """Return whether the password matters. A `nopass` user accepts any, so try a wrong one."""
+        (await Connection.open(self._target(), credentials)).close()
+        try:
+            guess = Credentials(credentials.user, secrets.token_hex())
+            (await Connection.open(self._target(), guess)).close()
+        except Refusal as refusal:
+            if refusal.is_auth_error:
+                return True
+            raise
+        return False
