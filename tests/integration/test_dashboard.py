@@ -487,7 +487,8 @@ def test_a_server_without_a_password_is_not_shown_under_another_site_s_name(
 
 def test_totals_go_on_when_processes_die(own_server: Start) -> None:
     port = free_port()
-    server = own_server(shards=2, workers=2, extra=("--dashboard-port", str(port)))
+    options = "--dashboard-port", str(port), "--shard-loss-policy", "continue"
+    server = own_server(shards=2, workers=2, extra=options)
     browser = Browser(port).wait()
     assert browser.request("/").status == 200
     with server.client() as client:
@@ -519,7 +520,7 @@ def test_totals_go_on_when_processes_die(own_server: Start) -> None:
             assert scraping[name] >= metrics[name], name
     assert parse_info(server.info())["keyspace_hits"] == "1000"
     frame = browser.frame(after=2)
-    assert {alert["name"] for alert in frame["alerts"]} <= {"restarts", "processes"}
+    assert {alert["name"] for alert in frame["alerts"]} <= {"restarts", "processes", "data_loss"}
     assert len(frame["shards"]) == 2
 
 

@@ -262,20 +262,19 @@ def test_evictions_and_expiries_are_shown_for_each_shard(watch):
         writer.result()
 
 
-@pytest.mark.parametrize("has_snapshot", [False, True])
-def test_a_crash_says_which_writes_were_lost(watch, has_snapshot):
-    server, page = watch("--save", "3600 1" if has_snapshot else "")
-    extent = "since the start, as there was no snapshot"
-    if has_snapshot:
-        assert call(server, "SAVE") == OK
+@pytest.mark.parametrize("policy", ["stop", "continue"])
+def test_a_crash_says_since_when_writes_are_lost(watch, policy):
+    server, page = watch("--save", "3600 1", "--shard-loss-policy", policy)
+    assert call(server, "SAVE") == OK
+    saved = time.gmtime(int(call(server, "LASTSAVE")[1:]))
     assert call(server, "MSET", "a", 1, "b", 1) == OK
     os.kill(server.shard_pids()[1], signal.SIGKILL)
-    alert = page.locator("#alerts li", has_text="lost acknowledged writes").locator("strong")
+    alert = page.locator("#alerts li", has_text="acknowledged writes").locator("strong")
     expect(alert).to_have_attribute("data-level", "critical")
-    if has_snapshot:
-        saved = time.gmtime(int(info(server, "health")["last_data_loss_since"]))
-        extent = time.strftime("since the snapshot of %F %T UTC", saved)
-    expect(alert).to_contain_text(extent)
+    since = time.gmtime(int(info(server, "health")["last_data_loss_since"]))
+    assert since <= saved
+    expect(alert).to_contain_text(time.strftime("acknowledged writes since %F %T UTC", since))
+    expect(states(page)).to_have_text(["up"] * 4)
     picture(page, "loss")
 
 

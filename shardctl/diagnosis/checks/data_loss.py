@@ -22,16 +22,16 @@ def data_loss(reading: Reading) -> Iterator[Finding]:
     if not (losses := reading.count("data_losses")):
         return
     at, since = reading.count("last_data_loss_time"), reading.count("last_data_loss_since")
-    extent = (
-        f"since the snapshot of {_moment(since)}"
-        if since
-        else "since the start, as there was no snapshot"
-    )
+    if since:
+        extent = f"the acknowledged writes since {_moment(since)}"
+        remedy = "With 'appendonly yes', a shard's crash loses none."
+    else:
+        extent = "acknowledged writes that were missing from the AOF"
+        remedy = "Check the disk and the AOF's files."
     earlier = f" Crashes have lost writes {losses} times." * (losses > 1)
     yield risk(
-        f"A shard crashed at {_moment(at)}, and lost acknowledged writes {extent}.{earlier}",
-        "Repeat those writes if you can, and see the server log for the cause. With "
-        "'appendonly yes', a shard's crash loses none.",
+        f"A shard crashed at {_moment(at)}, and lost {extent}.{earlier}",
+        f"Repeat those writes if you can, and see the server log for the cause. {remedy}",
         Level.CRITICAL if reading.now - at < ALERT_SECONDS else Level.ADVICE,
     )
 

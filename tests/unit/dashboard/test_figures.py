@@ -104,8 +104,8 @@ def test_rates_and_percentiles_are_those_between_two_looks() -> None:
 @pytest.mark.parametrize(
     ("age", "since", "level", "text"),
     [
-        (3599, 60, "critical", "writes since the snapshot of 1970-01-01 00:01:00 UTC"),
-        (3600, 0, "advice", "writes since the start, as there was no snapshot"),
+        (3599, 60, "critical", "writes since 1970-01-01 00:01:00 UTC"),
+        (3600, 0, "advice", "writes that were missing from the AOF"),
     ],
 )
 def test_lost_writes_are_an_alert_for_an_hour(age, since, level, text) -> None:
