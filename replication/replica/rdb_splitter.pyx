@@ -142,6 +142,8 @@ cdef class RdbSplitter(RdbLoader):
             if not self.reader.starved:
                 raise
         self.reader.p = self.record
+        if is_last and not self.done:   # `summed` may be past `record`, if the checksum is cut off
+            raise self.short_read()
         self.sum_up()
         self.consumed += self.record - self.start
         buffer_discard(&self.input, self.record - self.start)

@@ -249,6 +249,16 @@ def test_validation_accepts_exactly_the_damaged_files_that_load(sample: Primary)
     assert refused
 
 
+@pytest.mark.parametrize("ranges", [(), RANGES], ids=["validating", "splitting"])
+def test_a_file_that_ends_within_its_checksum_is_refused(sample: Primary, ranges) -> None:
+    whole = sample.rdb()
+    for missing in range(1, 11):
+        rdb = RdbSplitter(16, ranges)
+        rdb.feed(whole[:-missing])
+        with pytest.raises(RdbError, match="Unexpected EOF"):
+            rdb.feed(b"")
+
+
 @pytest.mark.parametrize("mark", [b"", b"ab" * 19 + b"cd"], ids=["length", "eof"])
 def test_the_payload_ends_where_the_stream_begins(mark: bytes) -> None:
     chance, file = Random(4), b"ab" * 100
