@@ -39,6 +39,7 @@ from tests.support.shard import call_in, new_executor
 CORRUPTIONS = int(os.environ.get("SHARDIS_DUMP_CORRUPTIONS", "5000"))
 SOAK_CORRUPTIONS = int(os.environ.get("SHARDIS_SOAK_DUMP_CORRUPTIONS", "400000"))
 SEED = os.environ.get("SHARDIS_DUMP_SEED", "1")
+WITH_FIELD_TTLS = range(22, 26)  # RDB types of hashes that vanish if all fields have expired
 GROWTH_MAX = 1 << 20  # allowed memory growth in bytes, over all payloads
 BATCH = 500  # payloads in one pipeline
 # Element and byte counts that exceed the actual data, or overflow when they are multiplied.
@@ -257,10 +258,11 @@ def test_damaged_dumps_are_refused_or_sound(corruptions: int) -> None:
             accepted += 1
             value.put()
             ctx.keyspace.check()
-            content(ctx, b"k")
-            again = dump(ctx, b"k")
-            assert again is not None, number
-            assert restore(ctx, b"other", again) is not None, number
+            found, again = content(ctx, b"k"), dump(ctx, b"k")
+            if again is None:
+                assert (payload[0] in WITH_FIELD_TTLS, found) == (True, []), number
+            else:
+                assert restore(ctx, b"other", again) is not None, number
             ctx.keyspace.delete(0, b"k")
         slowest = max(slowest, time.thread_time() - started)
     assert accepted
@@ -300,9 +302,10 @@ def test_a_server_survives_damaged_dumps(server_pool: ServerPool, sanitize: str)
             client.send(b"".join(encode(*call) for call in calls))
             replies = client.read_replies(len(calls))
             slowest = max(slowest, time.monotonic() - started)
-            for restored, dumped in zip(replies[::4], replies[2::4], strict=True):
+            for call, restored, dumped in zip(calls[::4], replies[::4], replies[2::4], strict=True):
                 assert restored in (b"+OK\r\n", refused)
-                assert (restored == refused) is (dumped == b"$-1\r\n")
+                if restored == refused or call[3][0] not in WITH_FIELD_TTLS:
+                    assert (restored == refused) is (dumped == b"$-1\r\n")
                 accepted += restored != refused
             sent += BATCH
         growth = used_memory(server.info("memory")) - before
