@@ -5,7 +5,7 @@ services:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
     image: shardis
-    command: ["--maxmemory-auto", "yes", "--maxmemory-policy", "allkeys-lru"]
+    command: ["--maxmemory-auto", "yes"]
     # Published on loopback only. Other services in this file use redis://shardis:6379.
     ports: ["127.0.0.1:6379:6379"]
     volumes: ["data:/data"]

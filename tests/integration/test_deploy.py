@@ -193,6 +193,13 @@ def test_the_chart_has_this_version() -> None:
     assert {f"version: {SHARDIS_VERSION}", f'appVersion: "{SHARDIS_VERSION}"'} <= set(chart)
 
 
+def test_the_compose_file_keeps_its_data_and_so_evicts_nothing() -> None:
+    (command,) = re.findall(r"command: (\[.*\])", (DEPLOY / "docker" / "compose.yaml").read_text())
+    config = Config()
+    config.load(" ".join(json.loads(command)).replace("--", "\n"))
+    assert config["maxmemory-policy"] == "noeviction"
+
+
 def test_the_replicated_pair_is_configured_to_connect() -> None:
     text = (DEPLOY / "docker" / "compose.replicated.yaml").read_text()
     commands = re.findall(r"command: (\[.*?\])", text.replace("*password", '"pw"'), re.DOTALL)
