@@ -254,13 +254,20 @@ def open_group(ctx: Context, key: bytes, group: bytes, *, write: bool = False) -
     return view
 
 
-def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> None:
-    """Update a consumer's seen time, creating the consumer if needed."""
-    if view.see_consumer(group, name, ctx.now_ms):
-        # As in Redis, the new consumer is not propagated. Each claimed entry is propagated as an
-        # XCLAIM, which creates the consumer too.
+def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> bool:
+    """Update a consumer's seen time, creating the consumer if needed. Return whether it is new.
+
+    A claimed entry is propagated as an XCLAIM, which creates the consumer too. If a new consumer
+    claims none, the caller must call `log_consumer`.
+    """
+    if is_new := view.see_consumer(group, name, ctx.now_ms):
         ctx.propagate_nothing()
         ctx.changed(key, b"xgroup-createconsumer")
+    return is_new
+
+
+def log_consumer(ctx: Context, key: bytes, group: bytes, name: bytes) -> None:
+    ctx.propagate([b"XGROUP", b"CREATECONSUMER", key, group, name])
 
 
 def log_claim(
@@ -400,7 +407,7 @@ def xclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
     is_read = ctx.replaying and claim.deliveries == 1 and ids == [claim.last_id]
     if moved and not (is_read and view.advance_group(group, claim.last_id)):
         view.set_group(group, claim.last_id, read)
-    see_consumer(ctx, view, key, group, consumer)
+    is_new = see_consumer(ctx, view, key, group, consumer)
     body = Reply(reply.resp)
     claimed = changed = 0
     for id in ids:
@@ -426,6 +433,8 @@ def xclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if moved:
         log_position(ctx, view, key, group)
         changed += 1
+    if is_new and not claimed:
+        log_consumer(ctx, key, group, consumer)
     ctx.changed(key, GROUP_STATE, claimed + changed)
     reply.array(claimed)
     reply.raw(body.take())
@@ -494,7 +503,7 @@ def xautoclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise
     view = open_group(ctx, key, group)
 
-    see_consumer(ctx, view, key, group, consumer)
+    is_new = see_consumer(ctx, view, key, group, consumer)
     body = Reply(reply.resp)
     deleted: list[bytes] = []
     claimed = 0
@@ -513,6 +522,8 @@ def xautoclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
             take(ctx, view, body, key, group, consumer, id, claim, deliveries)
             claimed += 1
         id = None if id == HIGHEST else view.next_pending(group, following(id))
+    if is_new and not claimed:
+        log_consumer(ctx, key, group, consumer)
     ctx.changed(key, GROUP_STATE, claimed + len(deleted))
     reply.array(3)
     reply.bulk(shown(LOWEST if id is None else id))

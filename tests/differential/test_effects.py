@@ -281,6 +281,17 @@ def made_later(args: Sequence[bytes], ours: Told, theirs: Told) -> Pair | None:
     return reduced(ours), reduced(theirs)
 
 
+@difference("before 8.12, a consumer that claims nothing is not propagated")
+def idle_consumer(args: Sequence[bytes], ours: Told, theirs: Told) -> Pair | None:
+    if args[0].upper() not in (b"XCLAIM", b"XAUTOCLAIM"):
+        return None
+    created = (b"XGROUP", b"CREATECONSUMER", *args[1:4])
+    logged = [one for one in ours.logged if one[1] != created]
+    if len(logged) == 3 < len(ours.logged):  # it has made a transaction of a single command
+        logged = logged[1:2]
+    return Told(ours.reply, ours.events, logged), theirs
+
+
 @difference("ZRANK ... WITHSCORE is new in 7.2", since_72=True)
 def rank_with_score(args: Sequence[bytes], ours: Told, theirs: Told) -> Pair | None:
     if args[0].upper() not in (b"ZRANK", b"ZREVRANK") or len(args) != 4:

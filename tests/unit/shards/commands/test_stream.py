@@ -236,6 +236,15 @@ def test_what_the_server_chose_is_logged() -> None:
     assert shard.told("XDEL s 9999999999999-2 1") == [(b"xdel", 1)]
 
 
+@pytest.mark.parametrize("command", ["XCLAIM s g new 0 9", "XAUTOCLAIM s g new 0 0"])
+def test_a_new_consumer_is_logged_although_it_claims_nothing(command: str) -> None:
+    shard = Recorder()
+    shard.told("XGROUP CREATE s g 0 MKSTREAM")
+    created = b"XGROUP", b"CREATECONSUMER", b"s", b"g", b"new"
+    assert shard.told(command)[0] == created
+    assert created not in shard.told(command)
+
+
 def test_deliveries_are_logged_as_claims() -> None:
     shard = Recorder()
     shard.told("XADD s 1-1 f v")
@@ -258,6 +267,7 @@ def test_deliveries_are_logged_as_claims() -> None:
     options = (b"TIME", now, b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"2-1")
     assert shard.told("XCLAIM s g d 0 1-1") == [
         (b"XCLAIM", b"s", b"g", b"c", b"0", b"1-1", *options),
+        (b"XGROUP", b"CREATECONSUMER", b"s", b"g", b"d"),
         (b"xgroup-createconsumer", 1),
         UNNAMED_CHANGE,
     ]
