@@ -16,7 +16,7 @@ from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
 from persistence.aof.backup import files_of_logs, has_no_commands
 from persistence.aof.signpost import is_signpost
-from persistence.files import layout, slot_files, snapshot_set
+from persistence.files import layout, merged_copy, slot_files, snapshot_set, superseded
 from persistence.files.identity import dataset_in
 from persistence.files.layout import LayoutError
 from persistence.files.save_stamp import read_stamp
@@ -62,6 +62,26 @@ def validate(
     _require_parts(directory, found)
     _require_one_rewrite(found)
     return [] if own else list(_ignored_logs(directory, names, logs))
+
+
+def deleted_copy(directory: Path, name: str) -> str:
+    """Return an error message if the merged copy of the shards' RDB files is gone, or else "".
+
+    `name` is dbfilename. Raises OSError.
+    """
+    if directory.resolve().name.startswith(superseded.PREFIX):  # it has only the shards' files
+        return ""
+    try:
+        manifest = layout.read_manifest(directory)
+    except LayoutError:  # `validate` reports it
+        return ""
+    if manifest is None or not merged_copy.is_deleted(directory, name, manifest):
+        return ""
+    return (
+        f"{directory / name} was deleted or moved, but {directory}/shard-*/{name} still have the "
+        "data. To keep it, put that file back, or start once with --rdb-merged-copy no. To start "
+        f"empty, also delete those files and {directory / layout.MANIFEST}"
+    )
 
 
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:

@@ -12,3 +12,6 @@ def first_after(data: bytes | mmap, second: int) -> tuple[int, int]:
     Return its offset (-1 if there is none), and the last timestamp before it (0 if there is none).
     Raises LogError.
     """
+
+def first_comment(data: bytes | mmap | memoryview) -> bytes | None:
+    """Return the first complete comment of an AOF that is not a timestamp, if any. O(commands)"""

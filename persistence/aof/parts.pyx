@@ -84,3 +84,23 @@ def first_after(data, int64_t second):
     finally:
         PyBuffer_Release(&view)
     return -1, before
+
+
+def first_comment(data):
+    """The first whole comment line other than a timestamp, or None. O(commands)"""
+    cdef Py_buffer view
+    cdef const char *start
+    cdef size_t at = 0, end
+    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+    try:
+        start = <const char *>view.buf
+        while at < <size_t>view.len:
+            end = item_end(start, at, view.len)
+            if end == 0:
+                break
+            if start[at] == c"#" and (end - at <= 4 or memcmp(start + at, b"#TS:", 4) != 0):
+                return start[at:end].rstrip()
+            at = end
+    finally:
+        PyBuffer_Release(&view)
+    return None

@@ -28,6 +28,9 @@ from protocol.slots import SLOTS
 MANIFEST: Final = "shards.manifest"
 MEMBER_FILE: Final = "shardis-member.json"
 """The file in which a server with `sentinel-group` records its membership of that group."""
+DAMAGE_FILE: Final = "shardis-damaged"
+OUTDATED_BY_NEW_DATA: Final = (MEMBER_FILE, DAMAGE_FILE)
+"""The files that describe the data which an import or restore replaces."""
 MIGRATION_FILE: Final = "shardis-migration.json"
 SHARED_FILE: Final = "shardis-shared.json"
 """The file with the ACL users, settings and scripts that are shared within a `sentinel-group`."""

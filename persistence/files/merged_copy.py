@@ -13,11 +13,13 @@ is one line for each recent dbfilename, with the number of its last snapshot:
 2. Each new snapshot records the fingerprint of the file that it makes obsolete.
 
 Even after a crash, an unknown fingerprint therefore means that an operator put the file there.
+Likewise, a missing file means that an operator removed it, unless the line has `changing=yes`.
 Fingerprints depend only on content, so a copied directory loads like the original.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 from dataclasses import dataclass, replace
@@ -25,7 +27,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
-from persistence.files.durable import put_in_place, replace_file
+from persistence.files.durable import put_in_place, replace_file, sync_directory
 from persistence.files.layout import MANIFEST, Manifest, is_number, shard_folders
 from persistence.files.save_check import (
     NAMES_MAX,
@@ -37,7 +39,7 @@ from persistence.files.save_check import (
 from persistence.files.save_stamp import is_newer
 
 KEYWORD: Final = "copy"
-FIELDS: Final = ("current", "older", "superseded", "layout")
+FIELDS: Final = ("current", "older", "superseded", "layout", "changing")
 SAMPLE_BYTES: Final = 64 << 10
 """How much is hashed at each end of a file, which covers its creation time and its checksum."""
 
@@ -65,6 +67,7 @@ class _Record:
     older: str = ""  # a file that the server merged earlier
     superseded: str = ""  # a file from elsewhere that predates the snapshot
     layout: str = ""  # a hash of the snapshot's slot layout, set once dbfilename changes
+    changing: str = ""  # set while the server creates or deletes the file, so that it may be absent
 
     def line(self, key: str) -> str:
         known = (f"{kind}={value}" for kind in FIELDS if (value := getattr(self, kind)))
@@ -168,6 +171,21 @@ def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
     return is_recorded and record.current == fingerprint(directory / name)
 
 
+def is_deleted(directory: Path, name: str, manifest: Manifest) -> bool:
+    """Whether someone else has removed the server's merged copy, and left the shards' files.
+
+    Raises OSError.
+    """
+    record = _records(manifest).get(name_key(name), _Record(0))
+    return (
+        bool(record.current or record.older)
+        and not record.changing
+        and _is_maintained(manifest)
+        and not (directory / name).exists()
+        and has_shard_files(directory, name, manifest)
+    )
+
+
 def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
     """Return where the RDB file `directory`/`name` came from, and whether it is up to date.
 
@@ -233,11 +251,20 @@ def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> Non
     must already be fsynced. Raises OSError.
     """
     current = fingerprint(merged)
-    both = replace(_obsolete(directory, name, manifest, manifest.saving), current=current)
-    _write(directory, name, manifest, both)
+    before = _obsolete(directory, name, manifest, manifest.saving)
+    _write(directory, name, manifest, replace(before, current=current, changing="yes"))
     put_in_place(merged, directory / name)
     # From now on the previous copy is a backup like any other, which an operator may restore.
     _write(directory, name, manifest, _Record(manifest.saving, current))
+
+
+def remove(directory: Path, name: str, manifest: Manifest) -> None:
+    """Delete the server's own merged copy. Call `record_present` afterwards. Raises OSError."""
+    with contextlib.suppress(OSError):  # the file may have to go because the disk is full
+        record = _records(manifest)[name_key(name)]
+        _write(directory, name, manifest, replace(record, changing="yes"))
+    (directory / name).unlink()
+    sync_directory(directory)
 
 
 def record_present(directory: Path, name: str, manifest: Manifest) -> None:

@@ -1,11 +1,15 @@
-"""Marks imported or restored data files, so that the server can warn if it does not load them.
+"""Marks imported or restored data files, so that the next start loads them, or else warns.
 
 For example, an operator may restore an RDB file, but the server has `appendonly yes` and loads its
 old AOF instead. File times cannot reveal this mistake, since the backup may be older than the AOF.
 
-So shardctl import and restore write dir/unloaded-data, which holds "rdb" or "aof" and a hash of the
-new files. This marker is valid until those files are loaded, overwritten or deleted. A start that
-creates the first AOF from a snapshot marks that too, so that a crash cannot change its choice.
+So shardctl import writes dir/unloaded-data, which holds "rdb" and a hash of the new files. This
+marker is valid until those files are loaded, overwritten or deleted. A start that creates the first
+AOF from a snapshot marks that too, so that a crash cannot change its choice.
+
+shardctl restore writes "restored" there, and a start then loads the AOF whatever `appendonly` is.
+That marker has no hash, since the load may convert the AOF. Releases up to 0.10.0 wrote "aof" and a
+hash instead. They ignored such an AOF under `appendonly no`, so a snapshot beside it may be newer.
 """
 
 from __future__ import annotations
@@ -23,6 +27,23 @@ from persistence.files.merged_copy import fingerprint
 MARKER: Final = "unloaded-data"
 RDB: Final = "rdb"
 AOF: Final = "aof"
+RESTORED: Final = "restored\n"
+
+
+def mark_restored(directory: Path) -> None:
+    """Make the next start in `directory` load its AOF. Raises OSError."""
+    replace_file(directory / MARKER, RESTORED)
+
+
+def is_restored(directory: Path) -> bool:
+    return _marker(directory) == RESTORED.encode()
+
+
+def _marker(directory: Path) -> bytes:
+    try:
+        return (directory / MARKER).read_bytes()
+    except OSError:
+        return b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +78,4 @@ class DataFiles:
         replace_file(self.directory / MARKER, self.fingerprint())
 
     def is_marked(self) -> bool:
-        try:
-            return (self.directory / MARKER).read_bytes() == self.fingerprint().encode()
-        except OSError:
-            return False
+        return bool(text := _marker(self.directory)) and text == self.fingerprint().encode()

@@ -11,6 +11,9 @@ def dump_to_send(ctx: Context, key: bytes, older: bool) -> bytes | None:
     Return None if the key is missing. `older` selects a format that Redis 7.0 can read.
     """
 
+def is_blessed(payload: bytes) -> bool:
+    """Return whether Redis's BLESS protected the key of a DUMP payload from eviction."""
+
 def as_restore(
     ctx: Context, key: bytes, database: int | None = None, *, for_redis: bool = False
 ) -> list[bytes]:

@@ -112,6 +112,13 @@ def is_intact(bytes payload not None, bint may_lack_checksum=False, *, bint rela
     return crc64(0, data, n - 8) == load64(data + n - 8)
 
 
+def is_blessed(bytes payload not None) -> bool:
+    """Whether a dump has Redis's flag NO-EVICT before its value."""
+    cdef const uint8_t *data = payload
+    cdef size_t n = PyBytes_GET_SIZE(payload)
+    return n > FOOTER_BYTES + 1 and is_no_evict(load16(data + n - FOOTER_BYTES), data[0])
+
+
 @cython.final
 cdef class Restored:
     """A value out of a dump, not yet a key's."""
@@ -158,7 +165,7 @@ def restore(ctx, bytes key not None, bytes payload not None, database=None) -> R
         return None
     data = <const uint8_t *>PyBytes_AS_STRING(payload)
     reader.end = data + n - FOOTER_BYTES
-    if is_no_evict(load16(reader.end), data[0]) and n > FOOTER_BYTES + 1:
+    if is_blessed(payload):
         data += 1
     reader.p = data + 1
     reader.failed = False

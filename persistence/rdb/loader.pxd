@@ -23,6 +23,8 @@ cdef class RdbLoader:
     cdef bint relaxed
     cdef dict templates                 # see templates.pxd
     cdef bint has_no_evict              # a key has had that flag
+    cdef bint is_blessed                # the next key has the flag NO-EVICT
+    cdef uint32_t selected              # the logical database
     cdef uint32_t database              # physical
     cdef int64_t expire_ms              # of the next key
     cdef int64_t idle_seconds
@@ -39,6 +41,7 @@ cdef class RdbLoader:
     cdef readonly uint64_t loaded       # keys
     cdef readonly uint64_t expired      # keys that had, and were left out
     cdef readonly list empty            # keys without elements, which are left out
+    cdef readonly set blessed           # (database, has a TTL) of the keys with that flag
     cdef readonly list aux              # (name, value)
     cdef readonly list libraries        # of functions: their texts
     cdef readonly list remarks          # for the log

@@ -28,6 +28,7 @@ class RdbLoader:
     loaded: int  # the number of keys loaded
     expired: int  # keys skipped because they had expired
     empty: list[bytes]  # keys skipped because they had no elements
+    blessed: set[tuple[int, bool]]  # (database, has a TTL) of the keys that BLESS protected
     aux: list[tuple[bytes, bytes]]
     libraries: list[bytes]  # the sources of function libraries
     remarks: list[str]  # messages for the server log

@@ -90,6 +90,7 @@ cdef class RdbLoader:
         self.drops_long = drops_long
         self.templates = {}
         self.empty = []
+        self.blessed = set()
         self.aux = []
         self.libraries = []
         self.remarks = []
@@ -250,6 +251,7 @@ cdef class RdbLoader:
                     "FATAL: Data file was created with a Redis server configured to handle more "
                     f"than {self.keyspace.store.database_count} databases. Exiting")
             self.database = self.keyspace.store.physical[number]
+            self.selected = <uint32_t>number
         elif opcode == OPCODE_RESIZEDB:
             self.length()       # tables grow without a stall: there is no need for a hint
             self.length()
@@ -279,12 +281,16 @@ cdef class RdbLoader:
                 "The RDB file is from a forkless sync, and has commands among its keys. "
                 "Run SAVE on the Valkey server that received it, and use the new file")
         elif is_no_evict(self.version, opcode):
+            self.is_blessed = True
             self.drop_no_evict()
         elif value_type(self.version, opcode) == RDB_UNKNOWN and not is_known_version(self.version):
             raise RdbError(
                 f"RDB format version {self.version} has the type or opcode {opcode} at offset "
                 f"{self.position - 1}, which shardis does not know")
         else:
+            if self.is_blessed and not has_expired(self):
+                self.blessed.add((self.selected, self.expire_ms != EXPIRE_NONE))
+            self.is_blessed = False
             self.read_key(opcode)
         return 0
 
@@ -309,7 +315,7 @@ cdef class RdbLoader:
         if not self.has_no_evict:
             logging.getLogger("shardis").warning(
                 "The RDB file has keys that BLESS protects from eviction. "
-                "They are loaded without that protection.")
+                "shardis does not keep that flag.")
         self.has_no_evict = True
         return 0
 
@@ -339,8 +345,7 @@ cdef class RdbLoader:
         key.slot = key_slot(key.data, key.length)
         try:
             is_skipped = self.slots is not None and not self.slots[key.slot]
-            if (not is_skipped and self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
-                    and not self.preamble and not store.replica):
+            if not is_skipped and has_expired(self):
                 is_skipped = True
                 self.expired += 1
             if self.chunked and is_long_value(
@@ -426,6 +431,13 @@ cdef class RdbLoader:
         if self.reader.p >= self.reader.end:
             raise self.short_read()
         raise corrupt_value(self, type, key)
+
+
+cdef inline bint has_expired(RdbLoader loader) noexcept:
+    """Whether the next key is left out because of its TTL."""
+    cdef const Store *store = loader.keyspace.store
+    return (loader.expire_ms != EXPIRE_NONE and loader.expire_ms < store.now_ms
+            and not loader.preamble and not store.replica)
 
 
 cdef object corrupt_value(RdbLoader loader, uint8_t type, const Key *key):

@@ -14,11 +14,12 @@ import logging
 import mmap
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from actors.system.redaction import redacted
 from persistence.files.snapshot_set import Source
+from persistence.rdb import blessed
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import CommandError
@@ -54,6 +55,13 @@ def restore_libraries(
         raise LoadError(text) from None
 
 
+def check_blessed(loader: RdbLoader, values: Mapping[str, Any]) -> None:
+    """Raise LoadError if the policy in `values` could evict a loaded key that BLESS protected."""
+    if blessed.must_refuse(loader.blessed, values):
+        logger.warning("%s", blessed.REFUSAL)
+        raise LoadError(blessed.REFUSAL)
+
+
 class Loading:
     """Loads RDB files into a keyspace. Call `step` until it returns True.
 
@@ -72,6 +80,7 @@ class Loading:
         replace: bool = False,  # allow existing keys to be overwritten
         preamble: bool = False,  # for an AOF base file: load expired keys too
         on_libraries: Callable[[list[bytes]], object] = lambda texts: None,
+        check: Callable[[RdbLoader], object] = lambda loader: None,  # called after each step
     ) -> None:
         self._keyspace = keyspace
         self._sources = list(sources)
@@ -83,7 +92,7 @@ class Loading:
             "preamble": preamble,
             "chunked": True,
         }
-        self._on_libraries = on_libraries
+        self._on_libraries, self._check = on_libraries, check
         self._file: tuple[RdbLoader, mmap.mmap | bytes] | None = None
         self._given_back = 0
         self._read_before = 0  # bytes in the previous files
@@ -130,6 +139,7 @@ class Loading:
             raise LoadError(str(error)) from None
         finally:
             self._tell(loader)
+        self._check(loader)
         if isinstance(data, mmap.mmap) and loader.position - self._given_back > GIVEN_BACK_BYTES:
             end = loader.position // mmap.PAGESIZE * mmap.PAGESIZE
             data.madvise(mmap.MADV_DONTNEED, self._given_back, end - self._given_back)

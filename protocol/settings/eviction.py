@@ -39,3 +39,10 @@ def shrinkable_bytes(keys: int, evictable: int, has_cache_databases: bool) -> in
 def cache_databases(values: Mapping[str, Any]) -> list[int]:
     """Return the only databases that keys are evicted from, or [] if there is no such list."""
     return [int(word) for word in values.get("cache-databases", "").split()[1:]]
+
+
+def may_evict(values: Mapping[str, Any], database: int, has_ttl: bool) -> bool:
+    """Return whether the policy covers a key, whatever `maxmemory` is now."""
+    policy, caches = eviction_policy(values), cache_databases(values)
+    is_covered = policy.startswith("allkeys") or (has_ttl and policy != NO_EVICTION)
+    return is_covered and (not caches or database in caches)

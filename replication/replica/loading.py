@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlFailure
 from actors.ipc.messages import ResyncAnswer, ResyncRequest
+from persistence.rdb import blessed
 from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.loader import RdbLoader
 from protocol.errors import CommandError
@@ -53,10 +54,12 @@ def new_splitter(
 
 
 def check_metadata(host: Host, rdb: RdbLoader) -> int:
-    """Validate a parsed RDB file's functions, search indexes and repl-stream-db field.
+    """Validate a parsed RDB file's functions, search indexes, BLESS flags and repl-stream-db.
 
     Return the database that is selected in the replication stream. Raises BadData.
     """
+    if blessed.must_refuse(rdb.blessed, host.settings):
+        raise BadData(blessed.REFUSAL)
     if rdb.libraries:
         functions = host.new_interpreter().functions
         functions.limited = False

@@ -21,6 +21,7 @@ from router.config import Config
 from router.control.assembly import Assembly, Startup
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.save_points import SavePoints
+from router.control.durability.startup import release_space
 from router.control.group.membership.stalls import StallFence
 from router.control.group.membership.standing import StandingQuery
 from router.control.group.membership.stepping_down import StepDown
@@ -96,7 +97,7 @@ async def _run(server: Assembly) -> int:
         return 1
     supervisor.plan.directory.set_loading(config["port"])
     starting = asyncio.ensure_future(
-        supervisor.start(server.upgrade.resumption(), partial(_write_first_aof, server))
+        supervisor.start(server.upgrade.resumption(), partial(_store_loaded, server))
     )
     stopping = asyncio.ensure_future(server.shutdown.begun.wait())
     await asyncio.wait(
@@ -166,10 +167,19 @@ async def _prepare(server: Assembly) -> bool:
     return True
 
 
-async def _write_first_aof(server: Assembly) -> None:
+async def _store_loaded(server: Assembly) -> None:
+    """Write the loaded data in the form that `appendonly` selects, if it came from the other."""
+    try:
+        await server.rewriter.finish_restore()
+    except SaveError as error:
+        raise StartError(
+            f"cannot store the restored data ({error}). The restored AOF is intact. "
+            f"Check the free space and permissions in {server.config['dir']}"
+        ) from None
     try:
         await server.rewriter.write_first()
     except SaveError as error:
+        await DATA_DISK.run(release_space, server.rewriter.place.path, server.config)
         raise StartError(
             f"cannot create the AOF from the snapshot ({error}). The snapshot is intact. Check the "
             f"free space and permissions in {server.config['dir']}, or start with --appendonly no"

@@ -210,8 +210,8 @@ def restore(
 ) -> None:
     """Restore a backup into DIR, the data directory of a stopped server.
 
-    The whole backup is validated first. Start the server with `appendonly yes` to load it; the
-    shard count may differ from the backup's. To repair a running server or group, use `undo`.
+    The whole backup is validated first. The next start loads it, with the AOF on or off, and with
+    any shard count. To repair a running server or group, use `undo`.
     """
     from persistence.aof.backup import STATE_FILES, files_of_logs, rename_aof
     from persistence.aof.log_layout import ELSEWHERE, has_shard_logs, nested_root
@@ -244,19 +244,16 @@ def restore(
             original = choose_name(staged, AofName())
         name = choose_name(directory, original, appenddirname, appendfilename)
         rename_aof(staged, name)
-        root = staged
         if read_mode(staged) and has_shard_logs(staged, name.folder) and can_nest(directory, name):
-            root = nest_copy(staged, name)
-        unloaded.DataFiles(root, unloaded.AOF, name.folder).mark()
+            nest_copy(staged, name)
+        unloaded.mark_restored(staged)
         old = [*files_of_logs(directory, *name), nested_root(directory, name.folder)]
-        states = *STATE_FILES, layout.MEMBER_FILE, unloaded.MARKER
+        states = *STATE_FILES, *layout.OUTDATED_BY_NEW_DATA, unloaded.MARKER
         replacement.commit(directory, [*old, *(directory / one for one in states)])
     if summary:
         click.echo(summary)
-    names = "" if name == AofName() else f" and {name}"
-    click.echo(
-        f"Restored to {directory}. Start the server with `appendonly yes`{names} to load it."
-    )
+    names = "" if name == AofName() else f" with {name}"
+    click.echo(f"Restored to {directory}. Start the server{names} to load it.")
 
 
 def _stage_point(

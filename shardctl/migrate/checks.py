@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from protocol.introspection.unsupported import data_type
+from protocol.settings.eviction import NO_EVICTION
 from shardctl.common.render import number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
@@ -363,11 +364,18 @@ def _link_breakers(plan: Plan) -> Iterator[Finding]:
 
 
 def _protected_keys(plan: Plan) -> Iterator[Finding]:
-    if keys := sum(int(one.optional_info("stats").get("blessed_keys", 0)) for one in plan.sources):
-        yield risk(
-            f"BLESS protects {number(keys)} keys from eviction, but not on the target.",
-            "List them with BLESS SCAN. A volatile-* policy never evicts keys without a TTL.",
-        )
+    keys = sum(int(one.optional_info("stats").get("blessed_keys", 0)) for one in plan.sources)
+    if not keys:
+        return
+    # A scan may copy the source's policy only after the keys, when the target cannot refuse them.
+    servers = plan.target, *(plan.sources if plan.is_scan else ())
+    policies = {one.optional_info("memory").get("maxmemory_policy", NO_EVICTION) for one in servers}
+    is_accepted = "yes" in (plan.target.optional("CONFIG", "GET", "drop-bless-flags") or ())
+    yield (risk if is_accepted or policies == {NO_EVICTION} else wrong)(
+        f"BLESS protects {number(keys)} keys from eviction, but not on the target.",
+        "List them with BLESS SCAN. If the policy may evict them, set drop-bless-flags yes on the "
+        "target.",
+    )
 
 
 def _clients(sources: Sequence[Server], target: Server) -> Iterator[Finding]:

@@ -23,11 +23,11 @@ from persistence.rdb.merging import END, is_rdb
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import CommandError
-from protocol.settings.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
+from protocol.settings.json_rules import SHARDIS_0_2
 from protocol.table import NativeTable
 from router.table import full_table
 from shardctl.storage.replay_settings import ReplaySettings
-from shards.durability.aof_origin import json_rules_after
+from shards.durability.aof_origin import json_rules_after, with_advice
 from shards.durability.log_loading import replayable_sizes
 from shards.execution.batch.replay import Replay, ReplayError
 from shards.execution.call.runner import Runner
@@ -43,7 +43,6 @@ PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")
 HEAD_BYTES: Final = 256
 PLAIN_SHARE_MAX: Final = 1 / 4  # of the memory that is still free
 CHECKSUM_BYTES: Final = 8  # the checksum that ends an RDB preamble, which may be all zeros
-WITHOUT_REDIS: Final = ". Otherwise start a server on a copy of this AOF, and check that document"
 
 
 def aof_files(path: Path) -> list[Path]:
@@ -96,15 +95,12 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
                 )
 
 
-def load(
-    files: list[Path], *, is_import: bool = False, compresses: bool = False
-) -> tuple[Keyspace, Context]:
+def load(files: list[Path], *, compresses: bool = False) -> tuple[Keyspace, Context]:
     """Replay AOF files into a new keyspace, and return it with its command context.
 
-    Redis and shardis interpret some JSON paths differently. With `is_import`, Redis's rules apply
-    if Redis wrote the AOF's base file. Module options come from --setting, with a warning if a
-    command needs one that is missing. Strings are compressed with `compresses`, and otherwise once
-    memory gets short. Raises BackupError if any command fails.
+    Module options come from --setting, with a warning if a command needs one that is missing.
+    Strings are compressed with `compresses`, and otherwise once memory gets short. Raises
+    BackupError if any command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     keyspace.set_limits({"compress-strings": compresses})
@@ -115,33 +111,28 @@ def load(
     runner = Runner(table, keyspace, context, lane)
     scripts.ShardScripts(runner, SCRIPT_BYTES_MAX)  # the context keeps a reference to it
     json_rules = SHARDIS_0_2
-    for path, size in zip(files, replayable_sizes(files), strict=True):
+    for at, (path, size) in enumerate(zip(files, replayable_sizes(files), strict=True)):
         try:
-            start, definitions, base_rules = _load_preamble(keyspace, path, is_import)
+            start, definitions, base_rules = _load_preamble(keyspace, files[at:])
             restore_definitions(context, definitions, b"REPLACE")
             json_rules = _replay(runner, settings, path, start, size, base_rules or json_rules)
         except (RdbError, ReplayError, CommandError) as error:
-            reason = str(error).splitlines()[-1]
-            advice = WITHOUT_REDIS if reason.startswith(UNKNOWN_RESULT.decode()) else ""
-            raise BackupError(f"{path} cannot be loaded: {reason}{advice}") from None
+            reason = with_advice(str(error).splitlines()[-1])
+            raise BackupError(f"{path} cannot be loaded: {reason}") from None
         finally:
             settings.warn()
     return keyspace, context
 
 
 def convert(
-    files: list[Path],
-    target: Path,
-    edit: Callable[[Keyspace], object] | None = None,
-    *,
-    is_import: bool = False,
+    files: list[Path], target: Path, edit: Callable[[Keyspace], object] | None = None
 ) -> None:
     """Replay the AOF `files`, and save the result as the RDB file `target`.
 
-    `edit`, if given, may modify the keyspace before it is saved. `is_import` is passed to `load`.
-    Raises BackupError if any command fails.
+    `edit`, if given, may modify the keyspace before it is saved. Raises BackupError if any command
+    fails.
     """
-    keyspace, context = load(files, is_import=is_import)
+    keyspace, context = load(files)
     if edit is not None:
         edit(keyspace)
     with target.open("wb") as output:
@@ -156,24 +147,23 @@ def _compress_if_short(keyspace: Keyspace) -> None:
         keyspace.set_limits({"compress-strings": True})
 
 
-def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
-    """Load an AOF's RDB preamble into `keyspace`. Return (0, [], 0) if it has none.
+def _load_preamble(keyspace: Keyspace, files: list[Path]) -> tuple[int, list[bytes], int]:
+    """Load the RDB preamble of the first of `files`. Return (0, [], 0) if it has none.
 
     Otherwise return:
 
     - the offset at which the AOF's commands begin
     - the definitions of the preamble's function libraries and search indexes
-    - flags for how those commands interpret JSON paths: as in Redis if Redis wrote the file and
-      `is_import` is set, otherwise as in shardis
+    - flags for how those commands interpret JSON paths
     """
-    with mapped(path) as data:
+    with mapped(files[0]) as data:
         if not has_signature(data):
             return 0, [], 0
         loader = RdbLoader(keyspace, data, preamble=True, relaxed=True)
         try:
             while not loader.step(STEP_US):
                 _compress_if_short(keyspace)
-            json_rules = json_rules_after(loader, keyspace, is_import=is_import)
+            json_rules = json_rules_after(loader, keyspace, files)
             return loader.position, definitions_in(loader), json_rules
         finally:
             del loader  # it would keep the mmap from being closed

@@ -16,7 +16,7 @@ from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
 from persistence.aof.repair import FOLDER_PREFIX, PENDING
 from persistence.aof.scanner import Scanner
 from persistence.aof.stored import unfinished_change
-from persistence.directory import Names, expected_logs, validate
+from persistence.directory import Names, deleted_copy, expected_logs, validate
 from persistence.files import replacement, slot_files, snapshot_set
 from persistence.files.layout import LayoutError
 from persistence.rdb.merging import is_rdb
@@ -45,6 +45,8 @@ def problems(
         if aof and is_stopped:
             warnings += _recovery_warnings(root, names)
         elif is_stopped:
+            if problem := deleted_copy(root, names.dbfilename):
+                raise LayoutError(problem)
             for path in snapshot_set.current_files(root, names.dbfilename):
                 check_rdb(path, path)
         return [(False, warning) for warning in warnings]

@@ -32,6 +32,10 @@ from shardctl.storage.replay_option import SETTING
 from shardctl.storage.running import require_stopped, warn_if_member
 
 FILE: Final = "dump.rdb"
+BLESSED: Final = (
+    "BLESS protects some of these keys from eviction, but shardis has no such flag. Use "
+    "--drop-bless-flags to import them as ordinary keys, which the server's policy may evict."
+)
 
 
 def _saved_by(client: Client) -> tuple[Path, str]:
@@ -241,6 +245,11 @@ def export(
     help="Leave out keys of types that shardis does not support, and list them.",
 )
 @click.option(
+    "--drop-bless-flags",
+    is_flag=True,
+    help="Import keys that BLESS protects from eviction as ordinary keys.",
+)
+@click.option(
     "--rdb-version-check",
     default="strict",
     show_default=True,
@@ -257,6 +266,8 @@ def import_(
     duplicates: str,
     skip_unsupported: bool,
     rdb_version_check: str,
+    *,
+    drop_bless_flags: bool = False,
 ) -> None:
     """Import RDB files or AOFs into DIR, the data directory of a stopped server.
 
@@ -274,6 +285,7 @@ def import_(
     from shardctl.storage.validation import (
         check_rdb,
         check_signature,
+        has_blessed_keys,
         import_warnings,
         index_warnings,
     )
@@ -308,10 +320,14 @@ def import_(
                     for number, one in enumerate(files, 1)
                 ]
             file = files[0]
+            is_blessed = any(has_blessed_keys((aof_files(one) or [one])[0]) for one in files)
+            drops_flags = is_blessed and drop_bless_flags
+            if is_blessed and not drops_flags and (len(files) > 1 or aof_files(file)):
+                refuse(BLESSED)  # a single RDB file keeps its flags, and the server decides
             if len(files) > 1:
                 merge_files(files, staged / dbfilename, duplicates, _warn)
-            elif parts := aof_files(file):
-                convert(parts, staged / dbfilename, is_import=True)
+            elif (parts := aof_files(file)) or drops_flags:
+                convert(parts or [file], staged / dbfilename)
             else:
                 shutil.copyfile(file, staged / dbfilename)
                 check_rdb(staged / dbfilename, shown=file)
@@ -320,7 +336,8 @@ def import_(
             validate(staged, Names(dbfilename), aof=False)
             unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
             kept, aof = old_aof.stage_removal(directory, staged) if force else (None, [])
-            replacement.commit(directory, [*old, *aof, directory / layout.MEMBER_FILE])
+            states = (directory / one for one in layout.OUTDATED_BY_NEW_DATA)
+            replacement.commit(directory, [*old, *aof, *states])
     except (BackupError, layout.LayoutError, OSError) as error:
         is_type = str(error).endswith("which shardis does not support") and not skip_unsupported
         refuse(f"Import failed: {error}" + ". Use --skip-unsupported to leave it out." * is_type)

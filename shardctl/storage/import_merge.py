@@ -60,7 +60,7 @@ def merge_files(
 
 def _as_rdb(file: Path, scratch: Path) -> Path:
     if parts := aof_files(file):
-        convert(parts, scratch, is_import=True)
+        convert(parts, scratch)
     return scratch if parts else file
 
 

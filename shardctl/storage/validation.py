@@ -5,6 +5,7 @@ This module needs the compiled extensions, so the commands import it only when t
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Container, Iterator, Sequence
 from mmap import mmap
 from pathlib import Path
@@ -19,12 +20,14 @@ from persistence.files.group_file import read_groups
 from persistence.files.rdb_header import COMPRESSED, has_signature, read_fields
 from persistence.files.save_stamp import COPY_FIELD, read_stamp
 from persistence.files.slot_files import read_began
+from persistence.rdb.blessed import FIRST_VERSION
 from persistence.rdb.definitions import RESTORE, SKIPPED, definitions_in, search_commands
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES, is_rdb
 from persistence.rdb.records import end_of_head
-from persistence.rdb.validation import STEP_US, validate_preamble
+from persistence.rdb.validation import DATABASES_MAX, STEP_US, validate_preamble
 from protocol.errors import CommandError
+from protocol.slots import SLOTS
 from shards.keyspace.keyspace import Keyspace
 from shards.modules.search.schema.parser import parse_create
 from shards.modules.search.schema.serialized import expanded
@@ -112,6 +115,22 @@ def import_warnings(files: Sequence[Path]) -> Iterator[str]:
     for path, stamp in stamps.items():
         if len({one.index for one in stamps.values() if one.save == stamp.save}) < stamp.shards:
             yield f"{path} is only {stamp}, and other files of that save are not being imported"
+
+
+def has_blessed_keys(path: Path) -> bool:
+    """Return whether BLESS has protected a key in an RDB file or preamble. Raises OSError."""
+    with mapped(path) as data:
+        if not has_signature(data):
+            return False
+        loader = RdbLoader(
+            Keyspace(DATABASES_MAX), data, slots=bytes(SLOTS), checked=False, relaxed=True
+        )
+        with contextlib.suppress(RdbError):  # the import reports it
+            while not loader.step(STEP_US) and loader.version >= FIRST_VERSION:
+                pass
+        is_blessed = bool(loader.blessed)
+        del loader  # it would keep the mmap from being closed
+    return is_blessed
 
 
 def load_head(path: Path) -> RdbLoader:

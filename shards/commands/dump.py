@@ -12,10 +12,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from persistence.rdb.dump import as_restore, dump, dump_to_send, is_intact, restore
+from persistence.rdb import blessed
+from persistence.rdb.dump import as_restore, dump, dump_to_send, is_blessed, is_intact, restore
 from persistence.rdb.unsupported import payload_refusal
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
+from protocol.settings.json_rules import SHARDIS_0_2
 from protocol.slots import key_slot
 from protocol.strategies import Stepwise
 from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
@@ -245,11 +247,14 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
             ctx.changed(key, b"del")
         reply.ok()
         return
+    if has_flag := is_blessed(payload):
+        _require_unevictable(ctx, has_ttl=bool(expire_ms))
     if replace:
         ctx.clear(key)  # so that the key counts as a new one, as in Redis
     value.put(expire_ms or -1, options.get(b"IDLETIME", -1), options.get(b"FREQ", -1))
-    if ctx.effects.replicates and ctx.type(key, counted=False) == T_DIGEST:
-        # Serialize it again: the payload may be in our AOF's own format, which Redis cannot read.
+    if has_flag or (ctx.effects.replicates and ctx.type(key, counted=False) == T_DIGEST):
+        # Serialize it again: without the flag, and not in our AOF's own format for t-digests, which
+        # Redis cannot read.
         ctx.propagate(as_restore(ctx, key))
     elif expire_ms and b"ABSTTL" not in options:
         ctx.propagate([args[0], key, b"%d" % expire_ms, *args[3:], b"ABSTTL"])
@@ -257,3 +262,16 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.propagate_raw()
     ctx.changed(key, b"restore")
     reply.ok()
+
+
+def _require_unevictable(ctx: Context, *, has_ttl: bool) -> None:
+    """Raise CommandError if the policy could evict a key that BLESS has protected."""
+    settings = ctx.settings
+    values = {
+        blessed.DIRECTIVE: settings.drop_bless_flags,
+        "cache-databases": settings.cache_databases,
+        "maxmemory-policy": settings.maxmemory_policy.decode(),
+    }
+    is_own_aof = settings.old_json_rules & SHARDIS_0_2  # what it has accepted must load again
+    if not is_own_aof and blessed.must_refuse([(ctx.database, has_ttl)], values):
+        raise CommandError(f"ERR {blessed.REFUSAL}".encode())

@@ -25,15 +25,15 @@ from persistence.files.disk import make_directory, rename_file, truncate_to
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
-from persistence.rdb.loading import LoadError
+from persistence.rdb.loading import LoadError, check_blessed
 from protocol.knobs import knob
 from protocol.settings.json_rules import SHARDIS_0_2
-from shards.durability.aof_origin import json_rules_after
+from shards.durability.aof_origin import json_rules_after, with_advice
 from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner
 
-LOAD_STEP_US: Final = 20_000
-"""How long a loading shard works between checks for messages from the router."""
+LOAD_STEP_US: Final = 4_000
+"""How long a loading shard works between checks of its memory and of the router's messages."""
 GIVEN_BACK_BYTES: Final = knob("aof-unmap-bytes", 16 << 20, lowest=4096)
 """Mapped pages are released each time this many bytes have been read."""
 
@@ -273,9 +273,11 @@ class LogLoading:
                 part.name,
             )
             raise LoadError(str(error)) from None
+        check_blessed(loader, self._values)
         if definitions := definitions_in(loader):
             self._on_libraries(definitions)
-        self._json_rules = json_rules_after(loader, self._runner.keyspace)
+        files = [self._directory / one.name for one in self._parts[self._parts.index(part) :]]
+        self._json_rules = json_rules_after(loader, self._runner.keyspace, files)
         return loader.position
 
     async def _replay(self, part: Part, replay: Replay, data: mmap.mmap) -> None:
@@ -284,7 +286,8 @@ class LogLoading:
                 await self._pause(data, replay.offset)
         except ReplayError as error:
             if isinstance(error, UnsupportedData):
-                logger.warning("Cannot load the append only file %s: %s", part.name, error)
+                reason = with_advice(str(error))
+                logger.warning("Cannot load the append only file %s: %s", part.name, reason)
             elif str(error).startswith("Unknown command"):
                 logger.warning("%s reading the append only file %s", error, part.name)
             else:

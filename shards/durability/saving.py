@@ -31,7 +31,7 @@ from persistence.files.rdb_header import Position, position_fields
 from persistence.files.save_stamp import stamp_fields
 from persistence.files.snapshot_set import Source
 from persistence.rdb.definitions import libraries_in, search_fields
-from persistence.rdb.loading import LoadError, Loading, restore_libraries
+from persistence.rdb.loading import LoadError, Loading, check_blessed, restore_libraries
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
 from protocol.knobs import knob
@@ -401,6 +401,7 @@ class Saving:
             replace=message["replace"],
             preamble=self.executor.runner.context.effects.replicates,  # expired keys need a DEL
             on_libraries=partial(restore_libraries, self.restore_libraries, policy),
+            check=partial(check_blessed, values=self.values),
         )
         try:
             await self.load(loading)

@@ -19,6 +19,8 @@ class Settings:
     proto_max_bulk_len: int
     rdbcompression: bool
     rdb_version_check: bytes
+    drop_bless_flags: bool
+    cache_databases: str
     ts_chunk_size_bytes: int
     ts_compaction_policy: str
     ts_duplicate_policy: bytes

@@ -45,6 +45,8 @@ class Settings:
         self.proto_max_bulk_len = 512 << 20
         self.rdbcompression = True
         self.rdb_version_check = b"strict"
+        self.drop_bless_flags = False
+        self.cache_databases = ""
         self.bf_error_rate = 0.01
         self.bf_expansion_factor = 2
         self.bf_initial_size = 100

@@ -7,7 +7,8 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.aof.manifest import ManifestError
 from persistence.directory import Names, require_released_map, validate
 from persistence.files import durable, layout, slot_files, snapshot_set
-from persistence.rdb.loading import LoadError, Loading
+from persistence.rdb.loading import LoadError, Loading, check_blessed
 from replication.stream.endpoint import stream_path
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
@@ -25,6 +26,7 @@ from shards.execution.scripts.scripts import ShardScripts
 from shards.migration.moving import Moving
 from shards.modules.definitions import current_definitions, restore_definitions, without_hints
 from shards.process.indexing import Indexing
+from shards.process.load_room import LoadRoom
 from shards.process.router_client import RouterClient
 
 LOAD_FAILED = 65  # EX_DATAERR
@@ -74,6 +76,8 @@ class Loader:
             appendonly.files.root = Path(pinned)
         self.loading: Loading | AppendOnly | None = None  # set while the load is in progress
         self._final_progress: dict[str, Any] | None = None
+        # Starts the replication stream, so that replicas also delete the keys that a load evicts.
+        self.start_recording: Callable[[], object] = lambda: None
 
     async def load(self, indexing: Indexing) -> None:
         """Load the persisted data, then have `indexing` build the search indexes from it.
@@ -150,10 +154,7 @@ class Loader:
         try:
             if self.boot.epoch > 1 and not self.boot.snapshot:  # otherwise the router validated
                 self._validate()
-            if self.from_aof:
-                await self._load_log()
-            else:
-                await self._load_saved()
+            await self._within_memory(self._load_log() if self.from_aof else self._load_saved())
         except (LoadError, layout.LayoutError, OSError) as error:
             if not isinstance(error, LoadError):  # a LoadError has already been logged
                 logger.warning("%s", error)
@@ -172,6 +173,27 @@ class Loader:
             self.router.notify({"op": "loading"})
             await asyncio.sleep(FAREWELL_SECONDS)
             os._exit(LOAD_FAILED)
+
+    async def _within_memory(self, load: Coroutine[Any, Any, None]) -> None:
+        """Run `load`, and keep it within the memory limit. Raises LoadError if it does not fit."""
+        # A restarted shard loads what fitted before, and a shortage then is likely to pass.
+        if not (self._is_first_load and self.values["memory-protection"]):
+            await load
+            return
+        room = LoadRoom(
+            self.boot,
+            self.runner,
+            self.values,
+            from_aof=self.from_aof,
+            before_eviction=self.start_recording,
+        )
+        tasks = asyncio.create_task(load), asyncio.create_task(room.watch())
+        done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in pending:
+            task.cancel()
+        for task in done:
+            task.result()
+        room.report()
 
     def _validate(self) -> None:
         """Check that the AOF or snapshot files to load form one complete, consistent set.
@@ -287,6 +309,7 @@ class Loader:
             # Replicas still have the expired keys, so these must expire here with a DEL.
             preamble=stream_path(self.boot.directory).exists(),
             on_libraries=self.saving.on_libraries,
+            check=partial(check_blessed, values=self.values),
         )
         self.router.notify({"op": "loading"})
         await self.saving.load(loading)

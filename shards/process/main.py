@@ -239,6 +239,7 @@ class ShardProcess:
             self.router,
             self._slots_of,
         )
+        self.loader.start_recording = self.recording.loaded
         self.compression = Compression(boot, self.runner, self.values)
         self.cron = Cron(
             boot,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 
 import pytest
@@ -84,3 +85,30 @@ def test_a_start_that_cannot_write_the_first_aof_keeps_the_snapshot(volume, shar
     (volume / "filler").unlink()
     with started(ours(directory, *options, shards=shards)) as server:
         assert digest(server) == expected
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_an_unused_aof_keeps_no_space_from_the_next_snapshot(volume, shards, is_killed):
+    """The space that is left holds a snapshot, but not beside the AOF's reserve of 8 MB a shard."""
+    (directory := volume / "data").mkdir()
+    plain = "--rdbcompression", "no", "--rdb-merged-copy", "no"
+    with started(ours(directory, *plain, *LOGGED * is_killed, shards=shards)) as server:
+        if is_killed:  # leaves the reserve, which a start without the AOF does not need
+            assert call(server, "SET", "logged", 1) == b"+OK\r\n"
+        else:
+            call(server, "DEBUG", "POPULATE", 1000, "key", 8000)
+        assert call(server, "SAVE") == b"+OK\r\n"
+    fill(volume)
+    if not is_killed:
+        os.truncate(
+            volume / "filler", (volume / "filler").stat().st_size - ((8 * shards + 4) << 20)
+        )
+        free = shutil.disk_usage(volume).free
+        refusal = pytest.raises(ServerError, match="start with --appendonly no")
+        with refusal, started(ours(directory, *plain, *LOGGED, shards=shards)):
+            pass
+        assert shutil.disk_usage(volume).free > free - (1 << 20)
+    with started(ours(directory, *plain, shards=shards)) as server:
+        assert call(server, "SAVE") == b"+OK\r\n"

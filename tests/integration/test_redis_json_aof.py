@@ -3,8 +3,8 @@
 The same JSON path can match different values in different versions, so a replay has to choose which
 version to imitate:
 
-- An import imitates the Redis version that is named in the AOF's base file.
-- A server startup or a restore imitates shardis 0.2.0, which may have appended to that AOF.
+- The Redis version that is named in the AOF's base file.
+- shardis 0.2.0, if a release up to 0.10.0 has already replayed the AOF that way and appended to it.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ import pytest
 from persistence.aof.backup import BackupError
 from shardctl.storage.aof_import import aof_files, load
 from shards.modules.json.old_rules import warn_once
+from tests.support.durable import LOGGED, ours, started
 from tests.support.migrations import run
 from tests.support.rdb_writer import sealed
 from tests.support.resp_client import encode, parse
-from tests.support.servers import Configuration, Shardis
+from tests.support.servers import ServerError
 from tests.support.shard import call_in
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
@@ -42,16 +43,18 @@ def write_aof(root, version, document, command, rdb_version=12):
 
 
 def imported(directory, key="k"):
-    return parse(call_in(load(aof_files(directory), is_import=True)[1], "JSON.GET", key)).value
+    return parse(call_in(load(aof_files(directory))[1], "JSON.GET", key)).value
+
+
+def take_over_as_released(directory):
+    with (directory / "appendonly.aof.1.incr.aof").open("ab") as incr:
+        incr.write(b"#SHARDIS\r\n")
 
 
 def loaded(directory):
-    """Replay the AOF in `directory` as a server startup would, and return the JSON text of key "k".
-
-    Unlike an import, this evaluates JSON paths as shardis 0.2.0 did, whichever version wrote the
-    AOF.
-    """
-    return parse(call_in(load(aof_files(directory))[1], "JSON.GET", "k")).value
+    """Return the JSON text of key "k", once shardis 0.10.0 has started on the AOF."""
+    take_over_as_released(directory)
+    return imported(directory)
 
 
 @pytest.mark.parametrize(
@@ -88,7 +91,7 @@ def test_our_own_base_is_not_taken_for_that_of_redis(tmp_path, version):
     ],
 )
 def test_import_refuses_a_write_whose_result_is_unknown(tmp_path, version, before, command):
-    with pytest.raises(BackupError, match=r"unknown.*BGREWRITEAOF.*'k'.*start a server"):
+    with pytest.raises(BackupError, match=r"unknown.*BGREWRITEAOF.*'k'.*#SHARDIS"):
         imported(write_aof(tmp_path, version, before, command))
 
 
@@ -127,26 +130,33 @@ def test_a_warning_says_when_the_writer_matters(tmp_path, caplog, read, command,
 
 
 @pytest.mark.parametrize("shards", [1, 2])
-def test_a_server_starts_with_a_write_that_an_import_refuses(shards):
-    server = Shardis(Configuration(shards=shards, extra=("--appendonly", "yes")))
-    write_aof(server.directory, "7.2.11", *MIXED)
-    try:
-        server.start()
-        assert run(server, "JSON.GET k") == b'{"a":1,"b":[2]}'
-    finally:
-        server.kill()
+@pytest.mark.parametrize(
+    ("before", "command", "cause"),
+    [(*MIXED, "unknown.*BGREWRITEAOF.*#SHARDIS"), ("[1]", "JSON.SET k $[?(@.size()>0)] 2", "SET")],
+)
+def test_a_start_refuses_what_an_import_refuses(tmp_path, shards, before, command, cause):
+    directory = write_aof(tmp_path, "7.2.11", before, command)
+    with pytest.raises(BackupError):
+        imported(directory)
+    with pytest.raises(ServerError, match=cause), started(ours(tmp_path, *LOGGED, shards=shards)):
+        pass
+    take_over_as_released(directory)
+    with started(ours(tmp_path, *LOGGED)) as server:
+        assert run(server, "JSON.GET k") in (b'{"a":1,"b":[2]}', b"[1]")
 
 
-def test_an_import_follows_our_rules_where_a_server_has_appended():
-    server = Shardis(Configuration(shards=1, extra=("--appendonly", "yes")))
-    directory = write_aof(server.directory, "7.2.11", '{"a":1}', "JSON.DEL k $.a")
-    try:
-        server.start()
+@pytest.mark.parametrize("shards", [1, 2])
+def test_every_start_follows_redis_up_to_where_a_server_has_appended(tmp_path, shards):
+    directory = write_aof(tmp_path, "7.2.11", '{"a":1}', "JSON.DEL k $.a")
+    with (directory / "appendonly.aof.1.incr.aof").open("ab") as incr:
+        incr.write(encode("SET", "text", "\r\n#SHARDIS\r\n"))
+    with started(ours(tmp_path, *LOGGED, shards=shards)) as server:
+        assert run(server, "JSON.GET k") == b"{}"
         for line in f"JSON.SET mixed $ {MIXED[0]}", MIXED[1].replace(" k ", " mixed "):
             run(server, line)
-        run(server, "DEBUG LOADAOF")
-        assert run(server, "JSON.MGET k mixed .") == [None, b'{"a":1,"b":[2]}']
-        assert imported(directory) == b"{}"
-        assert imported(directory, "mixed") == b'{"a":1,"b":[2]}'
-    finally:
-        server.kill()
+    expected = [b"{}", b'{"a":1,"b":[2]}']
+    if shards == 1:
+        assert [imported(directory), imported(directory, "mixed")] == expected
+    for count in shards, 3:
+        with started(ours(tmp_path, *LOGGED, shards=count)) as server:
+            assert run(server, "JSON.MGET k mixed .") == expected

@@ -23,6 +23,7 @@ from router.common.log import logger
 from router.config import Config
 
 ROOM_BYTES_MIN: Final = 1 << 20
+STAT_BLOCK_BYTES: Final = 512
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
@@ -34,8 +35,9 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     log_layout.settle(logs)
     log = str(config["appendfilename"])
     read = partial(manifests.read, name=log)
-    if read_began(logs):
-        _make_room(logs, config["appenddirname"])
+    # The first start after an online resize needs a little space, to rewrite the manifests.
+    if read_began(logs) and shutil.disk_usage(logs).free < ROOM_BYTES_MIN:
+        release_space(logs, config)
     log_layout.rename_to_shard_count(logs, config["appenddirname"], read)
     snapshot_set.settle(directory, name)
     names = Names(name, config["appenddirname"], log)
@@ -48,15 +50,17 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
             _require_all_slots(logs, found[0], read(found[0]))
 
 
-def _make_room(root: Path, folder: str) -> None:
-    """On a full disk, free the space that the AOFs under `root` have reserved past their ends.
+def release_space(root: Path, config: Config) -> None:
+    """Free the space that the AOFs under `root` have reserved past their ends.
 
-    The first start after an online resize needs a little space, to rewrite their manifests.
+    No shard may log to them afterwards, without opening them again.
     """
-    if shutil.disk_usage(root).free < ROOM_BYTES_MIN:
-        pattern = f"{glob.escape(folder)}/*.incr.aof"
-        for path in (*root.glob(pattern), *root.glob(f"shard-*/{pattern}")):
-            os.truncate(path, path.stat().st_size)
+    pattern = f"{glob.escape(config['appenddirname'])}/*.incr.aof"
+    for path in (*root.glob(pattern), *root.glob(f"shard-*/{pattern}")):
+        with contextlib.suppress(OSError):  # the directory may be read-only on purpose
+            stat = path.stat()
+            if stat.st_blocks * STAT_BLOCK_BYTES > stat.st_size + stat.st_blksize:
+                os.truncate(path, stat.st_size)
 
 
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:

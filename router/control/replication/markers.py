@@ -12,13 +12,13 @@ from typing import Final
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof.backup import files_of_logs
 from persistence.files import durable
+from persistence.files.layout import DAMAGE_FILE
 from persistence.files.merged_copy import fingerprint
 from persistence.files.renaming import Rename
 from replication.history import Position
 from router.common.log import logger
 from router.config import Config
 
-DAMAGE_FILE: Final = "shardis-damaged"
 RETRY_SECONDS: Final = 10.0
 REPLICATED_FILE: Final = "shardis-replicated"
 POSITION_FILE: Final = "shardis-replication.json"

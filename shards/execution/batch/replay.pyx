@@ -10,7 +10,7 @@ from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from persistence.migration.staging import STAGING_PREFIX
 from protocol.commands import F, Place
-from protocol.settings.json_rules import SHARDIS_0_2, UNKNOWN_RESULT
+from protocol.settings.json_rules import SHARDIS_0_2
 from protocol.modules import module_of
 from protocol.reply import Reply
 from protocol.client.requests import encode
@@ -569,7 +569,8 @@ cdef class Replay:
             if not self.table.specs[call.id].flags & FLAG_INTERNAL:
                 self._refuse_unsupported(call.argv.raw - self.data, error)
         except UnsupportedData as reason:
-            if not self.replicated and (error.startswith(UNKNOWN_RESULT)
+            # A write that Redis has logged succeeded there, so skipping it would lose it.
+            if not self.replicated and (not self.json_rules & SHARDIS_0_2
                                         or not module_of(name.decode(errors="replace"))):
                 raise
             error = str(reason).encode()

@@ -39,12 +39,11 @@ if TYPE_CHECKING:
 ADVICE: Final = b"Copy a newer snapshot, or run BGREWRITEAOF on Redis and copy its AOF again"
 AS_IN_SHARDIS: Final = (
     "Replaying JSON writes with the path rules of shardis 0.2.0. If they are from an AOF of "
-    "Redis, documents may differ: run BGREWRITEAOF there and copy it again, or use "
-    "'shardctl import'"
+    "Redis, documents may differ: run BGREWRITEAOF there and copy it again"
 )
 AS_IN_REDIS: Final = (
     "Replaying JSON writes with the path rules of Redis. If shardis 0.3.0 or earlier has appended "
-    "to this AOF, documents may differ: start a server on it, run SAVE and import that snapshot"
+    "to this AOF, documents may differ: add the line #SHARDIS to the end of a copy, and load that"
 )
 
 

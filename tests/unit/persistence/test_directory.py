@@ -86,10 +86,13 @@ def test_every_mix_of_two_saves_loads_one_of_them_or_is_refused(tmp_path, first)
             if origin:
                 (mix / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(origin / name, mix / name)
-        if len(set(origins) - {None}) == 1:
+        if len(set(origins)) == 1:
             assert loaded(mix) == [mix / name for name in FILES[:2]]
         elif origins[3]:
             assert loaded(mix) == [mix / DUMP]
+        elif len(set(origins[:3])) == 1:
+            with pytest.raises(LayoutError, match="deleted or moved"):
+                loaded(mix)
         else:
             with pytest.raises(LayoutError, match=r"shard-0/dump\.rdb.*shard-1/dump\.rdb"):
                 loaded(mix)

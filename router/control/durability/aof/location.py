@@ -33,17 +33,23 @@ from persistence.aof.recency import (
 )
 from persistence.aof.signpost import is_signpost
 from persistence.aof.skipped import drop_copy, keep_copy
-from persistence.aof.stored import AofName, stored_names
+from persistence.aof.stored import AofName, stored_names, unfinished_change
 from persistence.directory import Names
 from persistence.files import layout, replacement, slot_files, snapshot_set, superseded
+from persistence.files.durable import sync_directory
 from persistence.files.mode_file import has_mode
 from persistence.files.ownership import POLL_SECONDS, DirectoryInUse, DirectoryLocks, Patterns
 from persistence.files.renaming import Rename
-from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
+from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles, is_restored
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof import precedence
-from router.control.durability.snapshots.restoring import settle_copy
+from router.control.durability.snapshots.restoring import (
+    require_copy,
+    set_aside_snapshot,
+    settle_copy,
+)
+from router.control.durability.startup import release_space
 
 RDB_NOT_LOADED: Final = (
     "The snapshot in %s was not loaded because appendonly is yes. A copy is kept in %s. To load it "
@@ -56,7 +62,7 @@ AOF_NOT_LOADED: Final = (
 )
 AOF_KEPT: Final = (
     "A copy of that AOF is kept in %s. To load it once the original is overwritten, stop the "
-    "server, run `%s`, and start with --appendonly yes"
+    "server, run `%s`, and start again"
 )
 SHARED: Final = "Another server is using %s too. Give each its own directory"
 TAKE_BACK_SECONDS_MAX: Final = 3.0
@@ -74,6 +80,7 @@ class AofLocation:
         self._starts: set[Path] = set()  # directories in which the server may restart
         self._locks = DirectoryLocks()
         self.is_loaded = False  # startup loads the AOF
+        self.is_restored = False  # that AOF is from `shardctl restore`, and has yet to be served
         # The data files that startup skipped, and their fingerprint at that time.
         self._unloaded: tuple[DataFiles, str] | None = None
 
@@ -232,20 +239,31 @@ class AofLocation:
         self.is_loaded = bool(self._config["appendonly"])
         self.keep_start()
         self.claim()
-        replacement.finish(Path(self._config["dir"]))
-        settle_copy(Path(self._config["dir"]), str(self._config["dbfilename"]))
+        directory, name = Path(self._config["dir"]), self._names.dbfilename
+        replacement.finish(directory)
+        self.is_restored = self._has_restored_aof(directory)
+        self.is_loaded |= self.is_restored
+        if self.awaits_snapshot:
+            logger.info("Loading the restored AOF, and saving a snapshot because appendonly is no")
+            set_aside_snapshot(directory, name)
         if self.is_loaded:
             self._find_elsewhere()
             nesting.require_root(self.base, self._name)
         self._find_nested(self.base)
         log_layout.install_first_rewrite(self.path)
-        if self.is_loaded:
+        if self.is_loaded and not self.is_restored:
             self.is_loaded = self._counts() and not self._prefers_snapshot()
+        # In an upgrade, the previous server has just served and saved the shards' files.
+        if not (self.is_loaded or self._is_inherited) and self._config["rdb-merged-copy"]:
+            require_copy(directory, name)
+        settle_copy(directory, name)
         if not self.is_loaded:
+            release_space(self.path, self._config)  # a crash leaves it reserved
             self.keep_logged_map(self.path)
         if self._config["appendonly"]:
             self._require_restored_name()
-        self._find_unloaded()
+        if not self.awaits_snapshot:
+            self._find_unloaded()
         if self.is_loaded:
             with contextlib.suppress(OSError, layout.LayoutError):
                 self.outrank_snapshot()  # before the copy goes, which has the same effect
@@ -253,6 +271,35 @@ class AofLocation:
             # An unfinished rewrite's marker would not match the AOF after new writes.
             log_layout.unmark_first_rewrite(self.path)
             slot_files.restore_logged_map(self.path)  # the map that the AOF was written with
+
+    @property
+    def awaits_snapshot(self) -> bool:
+        """Whether startup loads the AOF only to save the restored data as a snapshot."""
+        return self.is_restored and not self._config["appendonly"]
+
+    def _has_restored_aof(self, directory: Path) -> bool:
+        """Whether `shardctl restore` has left an AOF that is still unused. Raises LayoutError."""
+        if not is_restored(directory):
+            return False
+        names = stored_names(root := log_layout.root_in(directory))
+        if names and self._name not in names:
+            raise self._other_names(names[0])
+        return bool(names or unfinished_change(root))  # a conversion may have moved the files
+
+    def _other_names(self, name: AofName) -> layout.LayoutError:
+        return layout.LayoutError(
+            f"The AOF restored to {self.path} has other names than this server's. "
+            f"Start with {name}, or repeat shardctl restore with --force {self._name}"
+        )
+
+    def unmark_restored(self) -> None:
+        """Make later starts choose their files by `appendonly` again. Raises OSError."""
+        directory = Path(self._config["dir"])
+        if self.awaits_snapshot:
+            slot_files.keep_logged_map(self.path)
+        (directory / MARKER).unlink()
+        sync_directory(directory)
+        self.is_restored = False
 
     def _prefers_snapshot(self) -> bool:
         """Return whether to load the snapshot and write a new AOF from it, and prepare for that."""
@@ -293,7 +340,7 @@ class AofLocation:
     def unloaded(self) -> str:
         """The kind of file, "rdb" or "aof", that startup skipped but the operator may want loaded.
 
-        For example, startup skips a restored AOF if `appendonly` is no. The value is "" if there is
+        For example, startup skips a newer AOF if `appendonly` is no. The value is "" if there is
         no such file, or if it has changed since startup.
         """
         if self._unloaded is None:
@@ -311,10 +358,7 @@ class AofLocation:
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
             for name in names:
                 if DataFiles(self.path, AOF, name.folder).is_marked():
-                    raise layout.LayoutError(
-                        f"The AOF restored to {self.path} has other names than this server's. "
-                        f"Start with {name}, or repeat shardctl restore with --force {own}"
-                    )
+                    raise self._other_names(name)
 
     def _find_unloaded(self) -> None:
         """Log a warning if startup is about to skip data that the operator probably wants.
@@ -336,7 +380,8 @@ class AofLocation:
             is_wanted = newer is not Newer.SNAPSHOT
         if skipped.is_marked():
             is_wanted = True
-        elif self.is_loaded or not self._config["appendonly"]:  # otherwise see `unmark_snapshot`
+        # Otherwise see `unmark_restored` and `unmark_snapshot`.
+        elif not self.is_restored and (self.is_loaded or not self._config["appendonly"]):
             for place in {directory, self.home}:
                 with contextlib.suppress(OSError):
                     (place / MARKER).unlink()

@@ -136,6 +136,8 @@ class Rewriter:
         if self.is_on and not self.place.is_loaded:
             self._require_new_base()
             self.is_starting = True
+        if self.place.awaits_snapshot:
+            self.respawns.pin(self._supervisor.shards, self.place.path)
         return self.place.is_loaded
 
     async def write_first(self) -> None:
@@ -150,6 +152,16 @@ class Rewriter:
         if not self.has_base:
             raise SaveError("the rewrite failed")
         self.is_starting = False
+
+    async def finish_restore(self) -> None:
+        """If startup has loaded a restored AOF, make its data the server's own. Raises SaveError.
+
+        Call this before serving clients, or the next start could replace their snapshot with it.
+        """
+        if self.place.awaits_snapshot:
+            await self._saver.save()
+        if self.place.is_restored:
+            await _on_disk(self.place.unmark_restored)
 
     def follow_rename(self, rename: Rename) -> None:
         self._target = rename(self._target)

@@ -23,7 +23,6 @@ from typing import Final
 from actors.system.disk_queue import DATA_DISK
 from actors.system.footprint import snapshot_disk_bytes
 from persistence.files import merged_copy, superseded
-from persistence.files.durable import sync_directory
 from persistence.files.layout import LayoutError, Manifest, read_manifest
 from persistence.files.merged_copy import Standing
 from persistence.files.rdb_header import created
@@ -263,8 +262,7 @@ def _remove_copy(directory: Path, name: str) -> None:
         return
     standing = merged_copy.standing(directory, name, manifest)
     if standing in (Standing.CURRENT, Standing.OLDER):
-        path.unlink()
-        sync_directory(directory)
+        merged_copy.remove(directory, name, manifest)
         logger.info("Removed %s because %s is off", path, DIRECTIVE)
     elif standing is not Standing.ABSENT:
         kept = superseded.set_aside_plain(directory, name)

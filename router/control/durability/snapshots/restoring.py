@@ -9,12 +9,16 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
+from typing import Final
 
+from persistence.directory import deleted_copy
 from persistence.files import merged_copy, snapshot_set, superseded
 from persistence.files.layout import LayoutError, read_manifest
 from persistence.files.merged_copy import Standing
 from router.common.log import logger
 from router.control.durability.snapshots.merge_job import TEMPORARY
+
+MOVED: Final = "Moved the previous snapshot to %s. Delete it if you do not need it"
 
 
 def settle_copy(directory: Path, name: str) -> None:
@@ -77,5 +81,20 @@ def finish_restore(directory: Path, name: str) -> None:
     Call this once the backup that an operator put at dir/dbfilename has loaded.
     """
     with contextlib.suppress(FileNotFoundError):
-        kept = superseded.set_aside_shards(directory, name)
-        logger.warning("Moved the previous snapshot to %s. Delete it if you do not need it", kept)
+        logger.warning(MOVED, superseded.set_aside_shards(directory, name))
+
+
+def set_aside_snapshot(directory: Path, name: str) -> None:
+    """Move the whole snapshot away, intact or not, as a restore replaces it. Raises OSError."""
+    finish_restore(directory, name)
+    if (directory / name).is_file():
+        logger.warning(MOVED, superseded.set_aside_plain(directory, name))
+
+
+def require_copy(directory: Path, name: str) -> None:
+    """Raise LayoutError if an operator has deleted the merged copy of the shards' RDB files.
+
+    That empties Redis, but the file may also just have been moved to a backup. Raises OSError.
+    """
+    if problem := deleted_copy(directory, name):
+        raise LayoutError(problem)

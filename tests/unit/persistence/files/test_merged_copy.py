@@ -85,6 +85,8 @@ def save_as_released(directory: Path, value: str) -> None:
 
 
 def start(directory: Path, name: str = NAME, *, copy: bool = True) -> str:
+    if copy:
+        restoring.require_copy(directory, name)
     restoring.settle_copy(directory, name)
     snapshot_set.settle(directory, name)
     snapshot_set.require_accounted(directory, name)

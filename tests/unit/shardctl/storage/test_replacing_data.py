@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 
 from persistence.files import replacement
 from persistence.files.layout import LayoutError
+from persistence.files.unloaded import AOF, DataFiles
 from router.config import Config
 from router.control.durability import startup
 from router.control.durability.aof.location import AofLocation
@@ -163,22 +164,32 @@ def test_restore_keeps_an_operators_copies(data: Path, inputs: dict[str, Path]) 
     assert contents(data / "copy") == before
 
 
-@pytest.mark.parametrize(("command", "kind"), [("import", "rdb"), ("restore", "aof")])
-def test_skipped_data_is_reported_until_it_is_loaded(
-    data: Path, inputs: dict[str, Path], command: str, kind: str
+def test_a_skipped_import_is_reported_until_it_is_loaded(
+    data: Path, inputs: dict[str, Path]
 ) -> None:
-    for path in [*inputs["restore"].rglob("*"), *data.rglob("*.aof")]:
+    for path in data.rglob("*.aof"):
         os.utime(path, (1, 1))
-    right = kind == "aof"
-    if not right:  # only --force would set the AOF aside, and a snapshot needs that option
-        for path in (data / "shards.manifest", *data.glob("shard-*/dump.rdb")):
-            path.unlink()
-    done = run(command, inputs[command], data, *["--force"] * right)
-    assert (done.exit_code, "repeat the import with --force" in done.output) == (0, not right)
-    starts = [start(data, appendonly=on) for on in (not right, not right, right, not right)]
+    # Only --force would set the AOF aside, and a snapshot needs that option.
+    for path in (data / "shards.manifest", *data.glob("shard-*/dump.rdb")):
+        path.unlink()
+    done = run("import", inputs["import"], data)
+    assert (done.exit_code, "repeat the import with --force" in done.output) == (0, True)
+    starts = [start(data, appendonly=on) for on in (True, True, False, True)]
     # A start without the AOF reports it, because it may be newer than a foreign snapshot.
-    later = ["aof", ""] if kind == "rdb" else ["", "aof"]
-    assert [place.unloaded for place in starts] == [kind, kind, *later]
+    assert [place.unloaded for place in starts] == ["rdb", "rdb", "aof", ""]
+
+
+def test_a_restore_is_never_skipped(data: Path, inputs: dict[str, Path]) -> None:
+    assert run("restore", inputs["restore"], data, "--force").exit_code == 0
+    starts = [start(data, appendonly=on) for on in (True, False, False, True)]
+    assert [(place.is_loaded, place.unloaded) for place in starts] == [(True, "")] * 4
+
+
+def test_an_earlier_releases_restore_does_not_replace_the_snapshot(data: Path) -> None:
+    """That release has skipped the AOF under `appendonly no`, perhaps for months."""
+    DataFiles(data, AOF, "appendonlydir").mark()
+    place = start(data, appendonly=False)
+    assert (place.is_loaded, place.unloaded) == (False, "aof")
 
 
 def test_export_overwrites_only_rdb_files(data: Path, tmp_path: Path) -> None:

@@ -30,6 +30,7 @@ def config(directory: Path, appendonly: bool = True) -> Any:
         "save": "",
         "appenddirname": "log",
         "dbfilename": "dump.rdb",
+        "rdb-merged-copy": True,
         "appendfilename": "appendonly.aof",
     }
 

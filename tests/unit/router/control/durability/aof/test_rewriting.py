@@ -298,6 +298,7 @@ def loads_log(directory: Path) -> bool:
         "appendonly": True,
         "dir": str(directory),
         "dbfilename": "dump.rdb",
+        "rdb-merged-copy": True,
         "appendfilename": "appendonly.aof",
         "appenddirname": "appendonlydir",
     }
