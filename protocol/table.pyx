@@ -334,9 +334,11 @@ cdef class NativeTable:
         for i in range(spec.key_spec_count):
             keys = &self.key_specs[spec.key_spec_first + i]
             before = found
+            # Invalid counts are refused. An empty range may be valid, as for PFMERGE's sources.
             if not put_keys(keys, command, spans, argc, (spec.flags & NO_MANDATORY_KEYS) != 0, True,
-                            indexes, size, &found):
+                            indexes, size, &found) and keys.count_at:
                 return 0
+            put_repeated(keys, command, spans, argc, indexes, size, &found)
             access = keys.access
             if keys.count_at and not parse_int64(
                     command + spans[keys.count_at].offset, spans[keys.count_at].length, &number):

@@ -90,7 +90,16 @@ class Fuzz:
         least = abs(command.arity)
         count = least + (self.random.randrange(5) if command.arity < 0 else 0)
         words = command.name.split("|")
-        return command, words + self.random.choices(WORDS, k=max(0, count - len(words)))
+        words += self.random.choices(WORDS, k=max(0, count - len(words)))
+        return self.call() if bypasses_rules_in_redis(words) else (command, words)
+
+
+def bypasses_rules_in_redis(words: list[str]) -> bool:
+    """Whether Redis 7.2 misses a key that is written. See integration/test_newer_fixes.py."""
+    is_repeated = max(words.count("STORE"), words.count("STOREDIST")) > 1
+    return (words[0], len(words)) == ("PFMERGE", 2) or (
+        words[0].startswith("GEORADIUS") and is_repeated
+    )
 
 
 def all_of(client: RespClient, calls: list[list[str]]) -> list[bytes]:
