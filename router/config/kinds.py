@@ -590,10 +590,6 @@ class Events(TextValue):
         classes = "A" if "A" in letters else EVENT_CLASSES
         return "".join(letter for letter in classes + "nKEm" if letter in letters)
 
-    def show(self, value: Any) -> str:
-        # A does not include "n", but Redis 7.2 still omits "n" when it prints A.
-        return str(value).replace("n", "") if "A" in value else str(value)
-
     def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
         return Rewritten.one(f"{name} {quote_word(self.show(value))}", value != default)
 

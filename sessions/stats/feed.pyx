@@ -143,7 +143,7 @@ cdef class Feed:
                                 size_t n) noexcept:
         """How many arguments after this one must not be shown."""
         if <int32_t>id == self.auth_id:
-            return argc - 1 if i == 0 and argc <= 3 else 0
+            return argc - 1 if i == 0 else 0
         if <int32_t>id == self.hello_id:
             return 2 if i >= 2 and argc - i > 2 and is_word(word, n, b"AUTH", 4) else 0
         if i < 6 or argc - i < 2:

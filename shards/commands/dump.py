@@ -241,6 +241,8 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     if expire_ms and b"ABSTTL" not in options:
         expire_ms += ctx.now_ms
+        if expire_ms >= 1 << 63:
+            raise CommandError(b"ERR invalid expire time in 'restore' command")
     if expire_ms and ctx.has_passed(expire_ms):
         if replace and ctx.clear(key):
             propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_server_del)

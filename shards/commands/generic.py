@@ -529,6 +529,8 @@ def swap_databases(ctx: Context, args: list[bytes]) -> None:
         raise CommandError(DATABASE_OUT_OF_RANGE)
     save_indexes(ctx, first, second)
     ctx.swap(first, second)
+    if first != second:
+        ctx.flushed()  # what tracking clients have cached is outdated
     if ctx.search is not None and (first == 0) != (second == 0):
         ctx.search.swapped()
 

@@ -226,8 +226,9 @@ cdef void log_group(Shard *shard, const Source *source) noexcept nogil:
     log_argument(shard.store, source.group.named.name, source.group.named.length)
 
 
-cdef void see_consumer(Shard *shard, const Reading *reading, Source *source) noexcept nogil:
-    """Find or create the consumer. Only NOACK logs its creation, which a logged claim implies."""
+cdef void see_consumer(Shard *shard, const Reading *reading, Source *source,
+                       bint claims) noexcept nogil:
+    """Find or create the consumer. Its creation is logged, unless a logged claim implies it."""
     cdef const Arg *name = reading.group + 1
     store_changing(shard.store, &source.key)
     log_nothing(shard.store)
@@ -238,7 +239,7 @@ cdef void see_consumer(Shard *shard, const Reading *reading, Source *source) noe
             source.pool, source.stream, source.group, name.data, name.length,
             wall_ms(shard.store))
         shard_changed(shard, &source.key, EVENT_XGROUP_CREATECONSUMER, 1)
-        if reading.no_ack and shard_logs(shard):
+        if not claims and shard_logs(shard):
             shard_log(shard, 5, b"XGROUP", 6)
             log_argument(shard.store, b"CREATECONSUMER", 14)
             log_group(shard, source)
@@ -366,7 +367,7 @@ cdef bint serve_group(Context ctx, Shard *shard, const Reading *reading, Source 
         idle = idlest(view, group, ctx.now_ms - reading.idle_ms, reading.count)
         if not (has_new or idle) and reading.deadline_ms != NEVER_WAITS:
             watch(ctx, view.name, group, reading.idle_ms)
-    see_consumer(shard, reading, source)
+    see_consumer(shard, reading, source, (has_new or bool(idle)) and not reading.no_ack)
     if not (is_history or has_new or idle):
         return False
     reply_key(shard, source, out)

@@ -178,7 +178,9 @@ def test_keyspace_event_letters_are_printed_alike(alone: Oracle) -> None:
             theirs = client.call("CONFIG", "SET", "notify-keyspace-events", value)
             assert reply_of(config, "notify-keyspace-events", value) == theirs, value
             theirs = client.call("CONFIG", "GET", "notify-keyspace-events")
-            assert bulk(config.show("notify-keyspace-events").encode()) in theirs, value
+            shown = config.show("notify-keyspace-events")
+            assert ("n" in shown) == ("n" in config["notify-keyspace-events"]), value
+            assert bulk(shown.replace("An", "A").encode()) in theirs, value  # 7.2 loses that "n"
 
 
 SETS = [

@@ -283,10 +283,10 @@ def made_later(args: Sequence[bytes], ours: Told, theirs: Told) -> Pair | None:
 
 @difference("before 8.12, a consumer that claims nothing is not propagated")
 def idle_consumer(args: Sequence[bytes], ours: Told, theirs: Told) -> Pair | None:
-    if args[0].upper() not in (b"XCLAIM", b"XAUTOCLAIM"):
+    if args[0].upper() not in (b"XCLAIM", b"XAUTOCLAIM", b"XREADGROUP"):
         return None
-    created = (b"XGROUP", b"CREATECONSUMER", *args[1:4])
-    logged = [one for one in ours.logged if one[1] != created]
+    created = b"XGROUP", b"CREATECONSUMER"
+    logged = [one for one in ours.logged if one[1][:2] != created or one in theirs.logged]
     if len(logged) == 3 < len(ours.logged):  # it has made a transaction of a single command
         logged = logged[1:2]
     return Told(ours.reply, ours.events, logged), theirs

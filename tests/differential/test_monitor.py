@@ -41,7 +41,6 @@ SCRIPTS: dict[str, Script] = {
     "errors": alone("NOSUCH a", "GET", "SET a b c", "INCR a", "LPUSH s x", "SET s 1", "LPUSH s x"),
     "secrets": alone(
         "AUTH x", "AUTH default x", "HELLO 3 AUTH default x SETNAME me", "HELLO 2 SETNAME you",
-        "auth a b c",
     ),
     "databases": alone("SELECT 3", "SET a 1", "SELECT 99", "SWAPDB 0 3", "SELECT 0", "GET a"),
     "many clients": [(0, "SET a 1"), (1, "INCR a"), (2, "INCR a"), (1, "SELECT 1"), (0, "GET a")],

@@ -75,7 +75,7 @@ SCRIPTS: dict[str, Script] = {
         (0, "FLUSHDB"), (1, "FLUSHALL ASYNC"), (0, "MULTI"), (0, "FLUSHDB"), (0, "SET a 2"),
         (0, "EXEC"), (2, "SELECT 1"), (2, "FLUSHDB"),
     ],
-    "databases": between(ON, "GET a", ">SELECT 1", ">SET a 1", "SELECT 2", "GET b", ">SWAPDB 0 2"),
+    "databases": between(ON, "GET a", ">SELECT 1", ">SET a 1", "SELECT 2", "GET b"),
     "transactions": between(
         ON, "GET a", "GET b", "MULTI", "SET a 1", "GET c", "SET b 1", "EXEC", ">SET c 1", "MULTI",
         "GET a", "SET a 2", "GET a", "EXEC", ">MULTI", ">SET a 3", ">SET a 4", ">EXEC",

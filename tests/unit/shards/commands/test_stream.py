@@ -236,7 +236,15 @@ def test_what_the_server_chose_is_logged() -> None:
     assert shard.told("XDEL s 9999999999999-2 1") == [(b"xdel", 1)]
 
 
-@pytest.mark.parametrize("command", ["XCLAIM s g new 0 9", "XAUTOCLAIM s g new 0 0"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "XCLAIM s g new 0 9",
+        "XAUTOCLAIM s g new 0 0",
+        "XREADGROUP GROUP g new STREAMS s >",
+        "XREADGROUP GROUP g new STREAMS s 0",
+    ],
+)
 def test_a_new_consumer_is_logged_although_it_claims_nothing(command: str) -> None:
     shard = Recorder()
     shard.told("XGROUP CREATE s g 0 MKSTREAM")

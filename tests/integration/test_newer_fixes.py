@@ -1,0 +1,76 @@
+"""Faults that the oracles have too, and that newer releases of Redis or Valkey have fixed."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.resp_client import encode, parse
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+OK = b"+OK\r\n"
+
+
+@pytest.fixture
+def client(shardis):
+    with shardis.client() as client:
+        yield client
+
+
+@pytest.fixture
+def limited(shardis, client):
+    """A client that may use only the keys that begin with "own"."""
+    assert client.call("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "~own*") == OK
+    with shardis.client() as limited:
+        assert limited.call("AUTH", "limited", "secret") == OK
+        yield limited
+    client.call("ACL", "DELUSER", "limited")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "PFMERGE {}",
+        "GEORADIUS own 0 0 1 m STORE own2 STORE {}",
+        "GEORADIUSBYMEMBER own member 1 m STOREDIST own2 STOREDIST {}",
+        "SORT own BY nosort STORE own2 STORE {}",
+    ],
+)
+def test_acl_rules_cover_the_key_that_is_written(client, limited, line):
+    client.call("GEOADD", "own", 0, 0, "member")
+    words = line.format("other").split()
+    assert limited.call(*words).startswith(b"-NOPERM")
+    assert limited.call("EVAL", "return redis.call(unpack(ARGV))", 0, *words).startswith(b"-")
+    assert client.call("EXISTS", "other") == b":0\r\n"
+    assert not limited.call(*line.format("own3").split()).startswith(b"-")
+    assert client.call("EXISTS", "own3") == b":1\r\n"
+
+
+def test_swapping_databases_invalidates_what_clients_have_cached(shardis, client):
+    client.call("SET", "k", "v")
+    with shardis.client(resp=3) as tracker:
+        assert tracker.call("CLIENT", "TRACKING", "on") == OK
+        tracker.call("GET", "k")
+        assert client.call("SWAPDB", 0, 1) == OK
+        assert tracker.read_reply() == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
+
+
+def test_a_monitor_sees_no_password_of_a_malformed_login(shardis, client):
+    with shardis.client() as monitor:
+        assert monitor.call("MONITOR") == OK
+        client.send(encode("AUTH", "name", "hunter2", "more") + encode("ECHO", "end"))
+        assert b"hunter2" not in monitor.read_through(b'"end"')
+
+
+def test_the_new_key_event_stays_beside_all_other_classes(client):
+    assert client.call("CONFIG", "SET", "notify-keyspace-events", "AEn") == OK
+    shown = client.call("CONFIG", "GET", "notify-keyspace-events")
+    assert client.call("CONFIG", "SET", "notify-keyspace-events", "") == OK
+    assert parse(shown).value[1].value == b"AnE"
+
+
+def test_restore_refuses_a_ttl_that_overflows(client):
+    client.call("SET", "k", "v")
+    payload = parse(client.call("DUMP", "k")).value
+    assert b"invalid expire time" in client.call("RESTORE", "k", 2**63 - 1, payload, "REPLACE")
+    assert client.call("TTL", "k") == b":-1\r\n"
