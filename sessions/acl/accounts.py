@@ -106,15 +106,18 @@ class Accounts:
         """Whether clients must authenticate before running other commands."""
         return not (self.default.nopass and self.default.enabled)
 
-    def may_listen(self, session: ClientInfo, left: list[bytes]) -> bool:
-        """Whether all of the client's subscriptions are still permitted after an ACL change.
+    def may_listen(self, session: Client, left: list[bytes] | None) -> bool:
+        """Whether all of the client's subscriptions are still permitted after a revocation.
 
-        `left` lists the channel patterns that the client's user may still access.
+        `left` lists the channel patterns that the client's user may still access. It is None if
+        another user was changed, as whom the client may have subscribed.
         """
         if session.subscribed is None:
             return True
-        allowed = Permissions(self.table, 0, b"")
-        allowed.assign([(None, None, left, [])])
+        allowed = session.permissions
+        if left is not None:
+            allowed = Permissions(self.table, 0, b"")
+            allowed.assign([(None, None, left, [])])
         return all(
             allowed.permits_channel(name, kind == PATTERNS)
             for kind, names in enumerate(session.subscribed.by_kind)

@@ -315,6 +315,13 @@ cdef class Permissions:
         return id >= 0 and self._check_all(
             &self.table.specs[id], given.data, given.spans, given.count, True, &at) == PERMITTED
 
+    def may_read_key(self, bytes key not None):
+        cdef uint32_t i
+        for i in range(self.count):
+            if key_permitted(&self.selectors[i], key, len(key), ACCESS_READ):
+                return True
+        return not self.limited
+
     def permits_channel(self, bytes channel not None, bint pattern):
         cdef uint32_t i
         cdef const char *data = PyBytes_AS_STRING(channel)

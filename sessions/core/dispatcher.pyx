@@ -203,8 +203,8 @@ cdef class Dispatcher(DispatcherBase):
                 continue
             session.heed_user()
             left = lost.get(session.permissions.number)
-            if session.permissions.gone or not (
-                    left is None or self.accounts.may_listen(session, left)):
+            if session.permissions.gone or (
+                    (lost or message["removed"]) and not self.accounts.may_listen(session, left)):
                 if session.id == message.get("caller"):
                     session.close_after_reply()
                 else:

@@ -182,8 +182,10 @@ cdef class Trackers:
                 mine = found
                 if session.tracking & TRACKING_NOLOOP:
                     mine = [key for key in found if changed[key] != session.id]
-                    if not mine:
-                        continue
+                if session.permissions.limited:
+                    mine = [key for key in mine if session.permissions.may_read_key(key)]
+                if not mine:
+                    continue
                 self.payload.used = 0
                 reply_header(&self.payload, c"*", len(mine))
                 for key in mine:

@@ -74,3 +74,26 @@ def test_restore_refuses_a_ttl_that_overflows(client):
     payload = parse(client.call("DUMP", "k")).value
     assert b"invalid expire time" in client.call("RESTORE", "k", 2**63 - 1, payload, "REPLACE")
     assert client.call("TTL", "k") == b":-1\r\n"
+
+
+def test_broadcasts_name_only_the_keys_that_the_user_may_read(shardis, client, limited):
+    limited.call("HELLO", 3)
+    assert limited.call("CLIENT", "TRACKING", "ON", "BCAST") == OK
+    assert client.call("SET", "secret", 1) == client.call("SET", "own", 1) == OK
+    assert limited.read_reply() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nown\r\n"
+    assert limited.call("PING") == b"+PONG\r\n"
+
+
+@pytest.mark.parametrize("revoke", [("DELUSER", "first"), ("SETUSER", "first", "resetchannels")])
+def test_another_login_does_not_keep_a_revoked_subscription(shardis, client, revoke):
+    for name, channels in ("first", "&*"), ("deaf", "&other"), ("second", "&news"):
+        assert client.call("ACL", "SETUSER", name, "reset", "on", ">p", "+@all", channels) == OK
+    with shardis.client(resp=3) as deaf, shardis.client(resp=3) as second:
+        for name, subscriber in ("deaf", deaf), ("second", second):
+            assert subscriber.call("AUTH", "first", "p") == OK
+            subscriber.call("SUBSCRIBE", "news")
+            assert subscriber.call("AUTH", name, "p") == OK
+        assert not client.call("ACL", *revoke).startswith(b"-")
+        assert deaf.read_to_end() == b""
+        assert second.call("PING") == b"+PONG\r\n"
+    client.call("ACL", "DELUSER", "first", "deaf", "second")
