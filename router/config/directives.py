@@ -788,7 +788,8 @@ OWN: Final = (
     #: Number of worker processes; 0 chooses it automatically.
     Directive("io-workers", Integer(0, PROCESSES_MAX), "0", LOCAL, clamp=(0, WORKERS_MAX)),
     #: Number of shard processes, or `auto` to follow the load. With 0, new data gets `auto` and
-    #: existing data keeps its count or mode.
+    #: existing data keeps its count or mode. That applies at the start: `CONFIG SET shards 0`
+    #: fixes the count at [this machine's maximum](sizing.md#default-counts).
     Directive("shards", CountOrAuto(PROCESSES_MAX), "0", LOCAL),
     #: The version [reported to clients](../develop/differences.md#the-reported-version).
     Directive("redis-version", Text(check=redis_version), REDIS_VERSION, IMMUTABLE | Mark.COMPARED),

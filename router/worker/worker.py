@@ -587,6 +587,7 @@ class Worker(Host):
         now = time.monotonic()
         self.dispatcher.refuse_busy_reads()
         self.connections.sweep()
+        assert self.dispatcher.subscriptions is not None
         if self.dispatcher.subscriptions.has_channel(SENTINEL_CHANNEL):
             self.boot.health.note_sentinel()
         busy |= self.connections.memory.is_watching

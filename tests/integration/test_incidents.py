@@ -20,7 +20,7 @@ from tests.support.browsing import Browser
 from tests.support.diagnosis import alerts, await_finding, doctor, findings, levels
 from tests.support.memory_peak import charged_bytes
 from tests.support.patience import until
-from tests.support.replicas import call, follow, info
+from tests.support.replicas import call, crash, follow, info
 from tests.support.resp_client import bulk, encode
 from tests.support.servers import free_port
 from tests.support.shardctl import as_json, shardctl
@@ -191,7 +191,7 @@ def test_each_mistake_adds_its_finding(watched):
     until(lambda: {"denied", "evictions"} <= alerts(browser).keys())
     with processes.stopped(server.shard_pids()[1]):
         assert "shard 1" in await_finding(server, "processes")
-    os.kill(server.shard_pids()[1], 9)
+    crash(server, "shard1")
     assert "shard 1" in await_finding(server, "restarts")
 
 

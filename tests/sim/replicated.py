@@ -95,7 +95,7 @@ class SimSupervisor:
 
     def __init__(self, directory: str) -> None:
         self.plan = SimpleNamespace(directory=SimpleNamespace(path=directory), snapshots={})
-        self.plan.nodes, self.plan.slots = [], [(0, 0, shard) for shard in range(CALM.shards)]
+        self.plan.nodes = []
         self.relinker = SimpleNamespace(repair_directory=lambda: True)
         self.settlement = SimpleNamespace(over=partial(asyncio.sleep, 0))
         self.health_changed = asyncio.Event()
@@ -103,6 +103,7 @@ class SimSupervisor:
     def adopt(self, coordinators: list[Any], shards: list[Any]) -> None:
         *self.workers, self.replicator = self.client_holders = coordinators
         self.shards = self.joined_shards = shards
+        self.plan.slots = [(0, 0, shard) for shard in range(len(shards))]
         self.everyone = coordinators + shards
 
     def add_replicator(self) -> None:

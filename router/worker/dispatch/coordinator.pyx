@@ -412,7 +412,8 @@ cdef class Coordination(MergedRequest):
 
     cdef inline bint awaits_order(self, Session session, int room) noexcept:
         """Stop the client if this write could pass an earlier one in the replication stream."""
-        if self.writes and self.coordinator.replicated and would_overtake(session, self.place(room)):
+        if self.writes and self.coordinator.replicated and would_overtake(
+                session, self.place(room)):
             await_replies(session)
             return True
         return False

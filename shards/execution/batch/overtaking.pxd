@@ -12,25 +12,18 @@ by position. A write that is parked enters it later. So while a shard has such a
 from libc.string cimport memset
 
 from protocol.marks cimport GAP_BEGINS, GAP_ENDS
-from shards.execution.batch.parked cimport ParkedRuns
+from shards.keyspace.store cimport Store
 from shards.lane.effects cimport LISTEN_REPLICAS, Consumer, EffectsState, Record
 
 
-cdef inline void count_overtakable(ParkedRuns parks, int change) noexcept:
-    """Call this with 1 when an overtakable run is parked, and with -1 when it has ended."""
-    cdef bint had_gap = parks.overtakable != 0
+cdef inline void log_gap(Store *store, bint begins) noexcept:
     cdef Consumer *consumer
     cdef Record record
-    parks.overtakable += change
-    if had_gap == (parks.overtakable != 0):
-        return
-    if parks.contention != NULL:
-        parks.contention.has_gap = not had_gap
-    if not parks.store.listening & LISTEN_REPLICAS:
+    if not store.listening & LISTEN_REPLICAS:
         return
     memset(&record, 0, sizeof(record))
-    record.database = GAP_ENDS if had_gap else GAP_BEGINS
-    consumer = (<EffectsState *>parks.store.hooks.effects).consumers
+    record.database = GAP_BEGINS if begins else GAP_ENDS
+    consumer = (<EffectsState *>store.hooks.effects).consumers
     while consumer != NULL:
         if consumer.wants & LISTEN_REPLICAS:
             consumer.record(consumer.owner, &record)

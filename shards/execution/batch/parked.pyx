@@ -26,7 +26,7 @@ from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, Peer, execute_limited, is_suspended, peer_of
 from shards.execution.batch.long_reads cimport LongReads
-from shards.execution.batch.overtaking cimport count_overtakable
+from shards.execution.batch.overtaking cimport log_gap
 from shards.execution.call.prefetching cimport prefetch_commands
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
@@ -265,6 +265,16 @@ cdef int abort_lock_request(ParkedRuns parks, waiting) except -1:
             parked.dropped = True
         parks.locks.granted.append(ticket)      # so that the dropped runs are answered
     return 0
+
+
+cdef inline void count_overtakable(ParkedRuns parks, int change) noexcept:
+    """Call this with 1 when an overtakable run is parked, and with -1 when it has ended."""
+    cdef bint had_gap = parks.overtakable != 0
+    parks.overtakable += change
+    if had_gap != (parks.overtakable != 0):
+        if parks.contention != NULL:
+            parks.contention.has_gap = not had_gap
+        log_gap(parks.store, not had_gap)
 
 
 cdef int park(ParkedRuns parks, Peer peer, ParkedRun parked) except -1:

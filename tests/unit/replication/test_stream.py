@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import pytest
 
+from actors.ipc.health import Health
 from actors.ipc.messages import ToChild
 from actors.ipc.rounds import Rounds
 from persistence.files.rdb_header import HEAD_BYTES, read_position
@@ -68,6 +69,7 @@ class Rig:
         self.emitted = bytearray()
         self.reasons: list[str] = []
         boot: Any = SimpleNamespace(directory=directory, epoch=1, rounds=self.rounds, topology=self)
+        boot.health = Health()
         loop = asyncio.get_running_loop()
         self.stream = Stream(
             boot, TABLE, loop, self.emitted.extend, self.reasons.append, self.answer

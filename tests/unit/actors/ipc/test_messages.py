@@ -35,7 +35,8 @@ slots-compact(slack,spare) slots-count(database,slots?) slots-credit(bytes) slot
 slots-have(keys) slots-leave(keys,piece?,slots) slots-left()
 slots-measure(bytes,largest,pieces,slots,streams) slots-memory() slots-pinned(slots?)
 slots-put(bytes,cut,indexed,place,sealed,until?) slots-read(bytes?,place,seals?,until?)
-slots-received() slots-size(slots?) slots-stay() slots-unseal() slowlog() slowlog-reset() stats()
+slots-received() slots-size(slots?) slots-stay() slots-unseal() slowlog() slowlog-reset()
+stateful-libraries() stats()
 stay() stream-cut(path) stream-switch(on) stuck(shards) survey(slots) sync-all-logs() sync-log()
 topology(nodes,shards,slots,version,workers) unblock(error,id) users(caller?,changed,removed)
 """

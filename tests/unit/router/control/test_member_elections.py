@@ -46,11 +46,12 @@ class Member:
             primary=None, crashes=0, damaged=False, replicator=Mock(status=Status())
         )
         queries = SimpleNamespace(
+            run_id="1",
             sentinels=SENTINELS,
             info=AsyncMock(side_effect=lambda at, *_: self.infos.get(at)),
             votes=AsyncMock(side_effect=self.votes.get),
         )
-        supervisor = SimpleNamespace(plan=SimpleNamespace(run_id="1", health=Health()))
+        supervisor = SimpleNamespace(plan=SimpleNamespace(health=Health()))
         self.config = config
         self.tracker = SimpleNamespace(
             epoch=stored_epoch, promised=promised, group="ours", save=AsyncMock(return_value=True)

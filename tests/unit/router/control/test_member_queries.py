@@ -25,7 +25,7 @@ def test_a_lookup_may_outlast_the_query_timeout_and_only_the_first_is_waited_for
 
         names = resolver.Resolver(look_up)
         await names.start()
-        client = queries.Queries(CONFIG, str, names.known)
+        client = queries.Queries(CONFIG, lambda: "192.0.2.1", names.known)
         monkeypatch.setattr(client, "_exchange", exchange)
         first = asyncio.create_task(client.info(("a.example", 1)))
         await asked.get()
