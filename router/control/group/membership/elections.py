@@ -90,7 +90,7 @@ class Elections:
         self._replication.on_configure = self._configure
 
     def _reset(self, mode: Mode | None) -> None:
-        self._elector, self._survey = Elector(), Survey(self._supervisor.plan.run_id)
+        self._elector, self._survey = Elector(), Survey(self._queries.run_id)
         self._mode = mode  # None if min-sync-replicas is 0
         self._is_informed = self._is_chosen = False
         self._fenced_for = 0
