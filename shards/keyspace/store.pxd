@@ -141,6 +141,7 @@ cdef struct Store:
     DictRules zset_rules        # of the members of big sorted sets
     EncodingLimits limits       # Redis's defaults until Keyspace.set_limits
     DictRules dict_rules        # of all big hashes and sets
+    DictRules key_rules         # of a dict of key names, which can use a Key's hash
     Pool pool                   # what belongs to no database
     Pool kept                   # copies of keys, from before changes that may be undone
     EntryList scratch           # for one call at a time

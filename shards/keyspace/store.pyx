@@ -194,7 +194,6 @@ cdef Store *store_new(uint32_t databases, uint64_t seed0, uint64_t seed1,
     store.rules.incremental_min = 4096
     store.rules.step = 64
     store.limits.hash_max_listpack_entries = 512
-    zset_rules_default(&store.zset_rules, store.seed)
     store.limits.hash_max_listpack_value = 64
     store.limits.set_max_intset_entries = 512
     store.limits.set_max_listpack_entries = 128
@@ -206,7 +205,12 @@ cdef Store *store_new(uint32_t databases, uint64_t seed0, uint64_t seed1,
     store.limits.stream_node_max_bytes = 4096
     store.limits.stream_node_max_entries = 100
     store.limits.hll_sparse_max_bytes = 3000
-    dict_rules_default(&store.dict_rules, store.seed)
+    # Members often become keys. With one seed they would arrive in the order of their hashes,
+    # which makes linear probing quadratic.
+    cdef uint64_t[2] member_seed = [seed0, ~seed1]
+    zset_rules_default(&store.zset_rules, member_seed)
+    dict_rules_default(&store.dict_rules, member_seed)
+    dict_rules_default(&store.key_rules, store.seed)
     store.scratch.pool = &store.pool
     store.types = registered_types()
     return store

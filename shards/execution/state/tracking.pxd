@@ -1,7 +1,7 @@
 """Client-side caching: which clients have read which keys, and the invalidations due to them.
 
     find        a client's tracker, for the commands of one run             O(1)
-    remember    it has read a key                                           O(the key's readers)
+    remember    it has read a key                                           O(log readers), or O(readers) if new
     a change    arrives as an effect, and invalidates the key once for each reader
     listen      a process has tracking clients, and wants broadcasts for these prefixes
     flushed     a database was emptied: every listening process is told
@@ -36,7 +36,7 @@ cdef struct Told:               # a process with clients
 
 cdef struct TrackingTable:
     Store *store
-    Dict *keys                  # owned: key -> array of trackers
+    Dict *keys                  # owned: key -> sorted array of trackers
     Pool pool
     uint64_t bytes              # the pool's total
     uint64_t items              # trackers in all these arrays

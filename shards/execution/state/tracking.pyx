@@ -44,16 +44,25 @@ cdef inline uint64_t tracker_at(const DictItem *item, size_t i) noexcept nogil:
 cdef void remember(TrackingTable *table, uint64_t hash, const char *key, size_t n,
                    uint64_t tracker) noexcept nogil:
     cdef DictItem item
-    cdef size_t i
+    cdef size_t middle, low = 0, high
     if unlikely(is_tentative(table.store)) and defer_read(table, key, n, tracker):
         return
+    if not dict_find(table.keys, hash, key, n, &item):
+        item.value, item.value_length = <char *>&tracker, 0
+    high = tracker_count(&item)
+    while low < high:
+        middle = (low + high) // 2
+        if tracker_at(&item, middle) == tracker:
+            return
+        if tracker_at(&item, middle) < tracker:
+            low = middle + 1
+        else:
+            high = middle
+    cdef size_t offset = low * sizeof(tracker)
     table.scratch.used = 0
-    if dict_find(table.keys, hash, key, n, &item):
-        for i in range(tracker_count(&item)):
-            if tracker_at(&item, i) == tracker:
-                return
-        buffer_append(&table.scratch, item.value, item.value_length)
+    buffer_append(&table.scratch, item.value, offset)
     buffer_append(&table.scratch, &tracker, sizeof(tracker))
+    buffer_append(&table.scratch, item.value + offset, item.value_length - offset)
     dict_set(&table.pool, table.keys, hash, key, n, table.scratch.data, table.scratch.used)
     table.items += 1
 
@@ -71,7 +80,7 @@ cdef void free_keys(TrackingTable *table) noexcept:
 
 cdef void clear_keys(TrackingTable *table) noexcept:
     free_keys(table)
-    table.keys = dict_new(&table.pool, &table.store.dict_rules, DICT_HASH)
+    table.keys = dict_new(&table.pool, &table.store.key_rules, DICT_HASH)
     table.items = 0
 
 
@@ -270,7 +279,7 @@ cdef class Tracking:
         self.keyspace = keyspace
         self.table.store = keyspace.store
         self.table.pool.total = &self.table.bytes
-        self.table.keys = dict_new(&self.table.pool, &keyspace.store.dict_rules, DICT_HASH)
+        self.table.keys = dict_new(&self.table.pool, &keyspace.store.key_rules, DICT_HASH)
         self.clients = {}
         self.prefixes = {}
         self.consumer.owner = &self.table
