@@ -38,12 +38,10 @@ from shards.types.idtree cimport (
     idtree_remove,
 )
 from shards.types.scoretree cimport (
-    Node,
     Zset,
     ZsetCursor,
-    node_member,
+    zcursor_member,
     zcursor_next,
-    zcursor_node,
     zset_find,
     zset_free,
     zset_insert,
@@ -227,13 +225,16 @@ cdef class ZsetLoops:
     def bytes(self):
         return self.pool.bytes
 
-    cdef inline Node *find(self, uint64_t i) noexcept:
+    cdef inline uint64_t find(self, uint64_t i, ZsetCursor *cursor) noexcept:
+        """Returns the hash."""
         cdef char *text = self.wanted.texts + i * 16
-        return zset_find(self.zset, dict_hash(self.zset.members, text, MEMBER_BYTES), text,
-                         MEMBER_BYTES)
+        cdef uint64_t hash = dict_hash(self.zset.members, text, MEMBER_BYTES)
+        zset_find(self.zset, hash, text, MEMBER_BYTES, cursor)
+        return hash
 
     def fill(self, bint timed, bint ascending=False):
         cdef uint64_t i, hash, state = 3
+        cdef ZsetCursor cursor
         cdef char *text
         self.timer.start()
         for i in range(self.members.count):
@@ -241,7 +242,7 @@ cdef class ZsetLoops:
             if timed:
                 self.timer.enter()
             hash = dict_hash(self.zset.members, text, MEMBER_BYTES)
-            if zset_find(self.zset, hash, text, MEMBER_BYTES) == NULL:
+            if not zset_find(self.zset, hash, text, MEMBER_BYTES, &cursor):
                 zset_insert(&self.pool, self.zset, hash,
                             <double>(i if ascending else draw(&state)), text, MEMBER_BYTES)
             if timed:
@@ -250,19 +251,21 @@ cdef class ZsetLoops:
 
     def rank(self, uint64_t operations):
         cdef uint64_t i, ranks = 0
+        cdef ZsetCursor cursor
         self.timer.start()
         for i in range(operations):
-            ranks += zset_rank(self.zset, self.find(i))
+            self.find(i, &cursor)
+            ranks += zset_rank(self.zset, &cursor)
         assert ranks > 0
         return self.timer.stop(operations)
 
     def update(self, uint64_t operations):
-        cdef uint64_t i, state = 9
-        cdef Node *node
+        cdef uint64_t i, hash, state = 9
+        cdef ZsetCursor cursor
         self.timer.start()
         for i in range(operations):
-            node = self.find(i)
-            zset_update(&self.pool, self.zset, node, <double>draw(&state))
+            hash = self.find(i, &cursor)
+            zset_update(&self.pool, self.zset, hash, &cursor, <double>draw(&state))
         return self.timer.stop(operations)
 
     def range_100(self, uint64_t operations):
@@ -273,23 +276,20 @@ cdef class ZsetLoops:
         for i in range(operations):
             zset_seek_rank(self.zset, draw(&state) % (self.members.count - 100), &cursor)
             for k in range(100):
-                bytes += node_member(zcursor_node(&cursor), &n)[0]
+                bytes += zcursor_member(&cursor, &n)[0]
                 zcursor_next(&cursor)
         assert bytes > 0
         return self.timer.stop(operations)
 
     def empty(self, bint timed):
         cdef uint64_t i
-        cdef char *text
-        cdef Node *node
+        cdef ZsetCursor cursor
         self.timer.start()
         for i in range(self.members.count):
-            text = self.wanted.texts + i * 16
             if timed:
                 self.timer.enter()
-            node = zset_find(self.zset, dict_hash(self.zset.members, text, MEMBER_BYTES), text,
-                             MEMBER_BYTES)
-            zset_remove(&self.pool, self.zset, node)
+            self.find(i, &cursor)
+            zset_remove(&self.pool, self.zset, &cursor)
             if timed:
                 self.timer.leave()
         return self.timer.stop(self.members.count)
@@ -299,7 +299,7 @@ cdef class ZsetLoops:
         cdef ZsetCursor cursor
         self.timer.start()
         while zset_seek_first(self.zset, &cursor):
-            zset_remove(&self.pool, self.zset, zcursor_node(&cursor))
+            zset_remove(&self.pool, self.zset, &cursor)
         return self.timer.stop(self.members.count)
 
 

@@ -28,12 +28,12 @@ from shards.keyspace.store cimport (
 )
 from shards.keyspace.table cimport EntryList, entries_free
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at
-from shards.types.dict cimport DictItem, dict_scan
 from shards.types.hash cimport Hash, HashItem, hash_length, hash_scan
 from shards.types.kinds cimport ENCODING_LISTPACK
 from shards.types.listpack cimport Element, element_text
 from shards.types.registry cimport type_name
-from shards.types.scoretree cimport Node, Zset, node_member
+from shards.types.scoreleaf cimport Leaf, leaf_member, leaf_score
+from shards.types.scoretree cimport Zset, zset_scan
 from shards.types.set cimport Set, set_scan
 from shards.types.zset cimport (
     SortedCursor, SortedItem, SortedSet, sorted_item, sorted_seek_rank, sorted_step,
@@ -235,18 +235,18 @@ cdef int sscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return run(argv, &scan, &set if entry != NULL else NULL, step_set)
 
 
-cdef void visit_node(void *context, const DictItem *item) noexcept nogil:
+cdef void visit_scored(void *context, const Leaf *leaf, uint32_t place) noexcept nogil:
     """Redis 7.2 prints these scores with 17 digits, unlike those of a listpack."""
-    cdef const Node *node = <const Node *>item.node
+    cdef double score = leaf_score(leaf, place)
     cdef char text[DOUBLE_BYTES_MAX]
     cdef size_t n
-    cdef const char *member = node_member(node, &n)
+    cdef const char *member = leaf_member(leaf, place, &n)
     if not visit(<Scan *>context, member, n):
         return
-    if 0 < fabs(node.score) < 1e15 and node.score == <int64_t>node.score:
-        n = <size_t>format_int64(text, <int64_t>node.score)
+    if 0 < fabs(score) < 1e15 and score == <int64_t>score:
+        n = <size_t>format_int64(text, <int64_t>score)
     else:
-        n = <size_t>snprintf(text, sizeof(text), b"%.17g", node.score)
+        n = <size_t>snprintf(text, sizeof(text), b"%.17g", score)
     write(<Scan *>context, text, n)
 
 
@@ -256,7 +256,7 @@ cdef uint64_t step_zset(const void *collection, Scan *scan) noexcept nogil:
     cdef SortedItem item
     cdef char text[DOUBLE_BYTES_MAX]
     if set.encoding != ENCODING_LISTPACK:
-        return dict_scan((<Zset *>set.value).members, scan.cursor, visit_node, scan)
+        return zset_scan(<Zset *>set.value, scan.cursor, visit_scored, scan)
     cdef bint more = sorted_seek_rank(set, 0, &cursor)
     while more:
         sorted_item(&cursor, &item)

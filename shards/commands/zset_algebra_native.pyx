@@ -249,7 +249,7 @@ cdef int by_name(const void *left, const void *right) noexcept nogil:
     return compare_bytes(a.name, a.length, b.name, b.length)
 
 
-cdef void finish(Result *result) noexcept nogil:
+cdef void finish(Result *result, bint is_sorted) noexcept nogil:
     """Drop the removed members and sort the rest. Nothing can be added or found afterwards."""
     cdef size_t i, kept = 0
     cdef Member *member
@@ -262,7 +262,8 @@ cdef void finish(Result *result) noexcept nogil:
             result.order[kept] = Ranked(score_key(member.score), member)
             kept += 1
     result.count = kept
-    rank(result.order, kept, kept, by_name)
+    if not is_sorted:
+        rank(result.order, kept, kept, by_name)
 
 
 cdef inline const Member *ranked_at(const Result *result, size_t position) noexcept nogil:
@@ -415,7 +416,7 @@ cdef void evaluate(Shard *shard, const Argv *argv, Query *query, Operation opera
         intersect(query, &result)
     else:
         subtract(shard.store, query, &result)
-    finish(&result)
+    finish(&result, False)
     if event == EVENT_NONE:
         reply_result(&result, query.with_scores, shard.resp, out)
     else:
@@ -494,7 +495,7 @@ cdef int zrangestore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             sorted_step(&cursor, query.backwards)
         sorted_item(&cursor, &item)
         append(&result, &item, item.score, 0)
-    finish(&result)
+    finish(&result, not query.backwards)
     store_result(shard, &argv.args[1], &result, EVENT_ZRANGESTORE, out)
     release(&result)
     return NATIVE_DONE

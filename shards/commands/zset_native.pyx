@@ -1,6 +1,6 @@
 """Native handlers of the single-key and popping commands that zset.py declares, except ZSCAN."""
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memset
 
@@ -654,7 +654,8 @@ cdef void reply_few(Shard *shard, Buffer *out, const SortedSet *set, uint64_t co
     cdef Seen seen = seen_new(count)
     while count:
         sorted_random(set, store_random(shard.store), &cursor)
-        if seen_add(&seen, <void *>cursor.node if cursor.pack == NULL else <void *>cursor.p):
+        if seen_add(&seen, <uint8_t *>cursor.at.leaf + cursor.at.index if cursor.pack == NULL
+                    else cursor.p):
             reply_drawn(out, shard.resp, &cursor, with_scores)
             count -= 1
     free(seen.slots)

@@ -4,8 +4,8 @@ A block that directly follows a gap is reallocated. malloc picks the smallest ga
 small gaps fill up while large ones grow. Each pass moves the first blocks of every run of live
 ones, so it takes a few passes to clear a sparse region.
 
-Entries, slot tables, listpacks and intsets move, and so do the parts of hashes and sets of up to
-DICT_BYTES_MAX. The nodes of other collections do not.
+Entries, slot tables, listpacks and intsets move, and so do the parts of sorted sets, and of hashes
+and sets of up to DICT_BYTES_MAX. The nodes of other collections do not.
 
 That is too slow for the thinly spread gaps that a slot move leaves. A pass with a Zone (zone.pxd)
 instead moves all such blocks out of one range of the heap.
@@ -33,9 +33,11 @@ from shards.memory.allocation cimport Pool, malloc_usable_size, pool_alloc, pool
 from shards.types.dict cimport SEGMENT_BUCKETS, Dict, dict_relocate
 from shards.types.intset cimport Intset, intset_bytes
 from shards.types.kinds cimport (
-    ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, TYPE_HASH, TYPE_SET,
+    ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_SKIPLIST,
+    TYPE_HASH, TYPE_SET, TYPE_ZSET,
 )
 from shards.types.listpack cimport Listpack
+from shards.types.scoretree cimport Zset, zset_relocate
 
 from shards.memory.heap import heap_start
 
@@ -93,9 +95,10 @@ cdef class DefragPass:
     cdef Zone zone                  # or None
     cdef size_t steps_since_collection
     cdef uintptr_t heap_start
-    cdef uint32_t database          # physical; with the next two, where the pass continues
+    cdef uint32_t database          # physical; with the next three, where the pass continues
     cdef uint32_t slot
     cdef size_t bucket
+    cdef uint32_t zset_step
     cdef readonly uint64_t moved    # blocks
     cdef readonly uint64_t pinned   # keys whose value could not move at the time
     cdef readonly uint64_t wasted   # resident bytes in the gaps that were found
@@ -116,13 +119,13 @@ cdef class DefragPass:
             self.slot = fenwick_next(database.keys_tree, self.slot)
         if database == NULL or self.slot == SLOTS:
             self.database += 1
-            self.slot = self.bucket = 0
+            self.slot = self.bucket = self.zset_step = 0
         else:
             self._visit_slot(database)
         return True
 
     cdef void _visit_slot(self, Database *database) noexcept:
-        if self.bucket == 0:
+        if self.bucket == 0 and self.zset_step == 0:
             self._visit_table(&database.pool, &database.keys[self.slot])
             if database.expiring != NULL:
                 self._visit_table(&database.pool, &database.expiring[self.slot])
@@ -137,6 +140,9 @@ cdef class DefragPass:
             for i in range(self.bucket, end):
                 if buckets[i]:
                     self._visit_value(database, bucket_entry(buckets[i]))
+                    if self._visit_zset(database, bucket_entry(buckets[i])):
+                        end = i
+                        break
                     self._visit_entry(database, bucket_entry(buckets[i]))
         else:
             end = self._leave_zone(database, buckets, end)
@@ -199,7 +205,22 @@ cdef class DefragPass:
         elif self.zone is None and is_small_dict(entry) and self._find_movable(
                 database, entry, &key):
             entry_set_pointer(entry, ENCODING_HT, dict_relocate(
-                &database.pool, <Dict *>entry_pointer(entry), move_part, <void *>self))
+                &database.pool, <Dict *>entry_pointer(entry), 0, SEGMENT_BUCKETS, move_part,
+                <void *>self))
+
+    cdef bint _visit_zset(self, Database *database, Entry *entry) noexcept:
+        """Move the next parts of a large sorted set. Return whether more remain."""
+        cdef uint32_t step = self.zset_step
+        cdef Zset *zset
+        cdef Key key
+        self.zset_step = 0
+        if (entry_type(entry) == TYPE_ZSET and entry_encoding(entry) == ENCODING_SKIPLIST
+                and not self.keyspace.store.listening & LISTEN_BEFORE
+                and self._find_movable(database, entry, &key)):
+            zset = <Zset *>entry_pointer(entry)
+            self.zset_step = zset_relocate(&database.pool, &zset, step, move_part, <void *>self)
+            entry_set_pointer(entry, ENCODING_SKIPLIST, zset)
+        return self.zset_step != 0
 
     cdef void _visit_entry(self, Database *database, Entry *entry) noexcept:
         """Move an entry and those right behind it: the more of them, the larger the gap is."""

@@ -42,7 +42,7 @@ from shards.keyspace.table cimport (
 from shards.types.dict cimport dict_hash
 from shards.types.registry cimport data_types
 from shards.types.scoretree cimport (
-    Zset, ZsetCursor, node_member, zcursor_next, zcursor_node, zset_check, zset_find,
+    Zset, ZsetCursor, zcursor_member, zcursor_next, zcursor_score, zset_check, zset_find,
     zset_footprint, zset_seek_first,
 )
 
@@ -178,7 +178,8 @@ cdef int check_compressed_strings(const Database *database) except -1:
 
 cdef bint is_indexed(const Database *database, const char *key, size_t n) noexcept:
     cdef const Zset *index = <Zset *>database.field_index
-    return index != NULL and zset_find(index, dict_hash(index.members, key, n), key, n) != NULL
+    cdef ZsetCursor cursor
+    return index != NULL and zset_find(index, dict_hash(index.members, key, n), key, n, &cursor)
 
 
 cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) except -1:
@@ -193,12 +194,12 @@ cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) ex
     bytes[0] += zset_footprint(index)
     require(zset_seek_first(index, &cursor), "an empty index of field TTLs is kept")
     while cursor.leaf != NULL:
-        key = node_member(zcursor_node(&cursor), &n)
+        key = zcursor_member(&cursor, &n)
         bucket = find_in(store, database.keys[key_slot(key, n)], key, n)
         if bucket == NULL and is_relinking():
             bucket = find_in(store, database.keys[former_slot(key, n)], key, n)
         require(bucket != NULL, "the index of field TTLs has a deleted key")
-        require(0 < entry_field_deadline(bucket_entry(bucket[0])) <= zcursor_node(&cursor).score,
+        require(0 < entry_field_deadline(bucket_entry(bucket[0])) <= zcursor_score(&cursor),
                 "a hash is scheduled before its earliest deadline")
         zcursor_next(&cursor)
     return 0

@@ -18,11 +18,14 @@ from shards.keyspace.store cimport Store, store_entry_footprint, store_find, sto
 from shards.memory.allocation cimport malloc_usable_size, page_bytes
 from shards.modules.json.node cimport TAG_LONG_TEXT, TAG_NODE, Node, node_values, pointer_of
 from shards.modules.json.tree cimport Tree
-from shards.types.dict cimport SEGMENT_BUCKETS, Block, Dict, DictItem, dict_place, dict_visit
+from shards.types.dict cimport (
+    DICT_REFERENCES, SEGMENT_BUCKETS, Block, Dict, DictItem, dict_place, dict_visit,
+)
 from shards.types.idtree cimport IdNode, IdTree, idnode_entries
 from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
 from shards.types.quicklist cimport Quicklist, QuicklistNode
-from shards.types.scoretree cimport Page, Zset
+from shards.types.scoreleaf cimport Leaf, leaf_far
+from shards.types.scoretree cimport Zset, leaf_with_id
 from shards.types.stream cimport Consumer, Group, NamePlace, Pending, Stream, names_next
 
 cdef extern from "<unistd.h>":
@@ -86,17 +89,23 @@ cdef uint32_t pin_dict(Pages *pages, const Dict *table, uint32_t first) noexcept
         block = dict_place(table, bucket)[0]
         if block != NULL:
             pin(pages, block)
-            dict_visit(table, block, pin_item, pages)
+            if table.kind != DICT_REFERENCES:
+                dict_visit(table, block, pin_item, pages)
     return end if end < table.buckets else 0
 
 
 cdef uint32_t pin_zset(Pages *pages, const Zset *zset, uint32_t first) noexcept:
-    cdef const Page *leaf = zset.first if first == 0 else NULL
-    pin(pages, zset.root)
-    while leaf != NULL:
+    cdef uint32_t id, place, end = first + <uint32_t>BUCKETS_PER_STEP
+    cdef const Leaf *leaf
+    if first == 0:
+        pin(pages, zset.root)
+        pin(pages, zset.leaves)
+    for id in range(first, end):
+        leaf = leaf_with_id(zset, id)
         pin(pages, leaf)
-        leaf = leaf.next
-    return pin_dict(pages, zset.members, first)
+        for place in range(leaf.count if leaf != NULL else 0):
+            pin(pages, leaf_far(leaf, place))
+    return end if pin_dict(pages, zset.members, first) or end < zset.ids else 0
 
 
 cdef void pin_list(Pages *pages, const Quicklist *quicklist) noexcept:

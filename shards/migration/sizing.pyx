@@ -21,7 +21,8 @@ from shards.types.idtree cimport IdCursor, idcursor_entry, idcursor_next, idtree
 from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
 from shards.types.listpack cimport Listpack
 from shards.types.quicklist cimport Quicklist, QuicklistNode
-from shards.types.scoretree cimport Zset
+from shards.types.scoreleaf cimport Leaf, leaf_member
+from shards.types.scoretree cimport Zset, zset_scan
 from shards.types.stream cimport Group, NamePlace, Stream, names_next
 
 cdef enum:
@@ -65,6 +66,12 @@ cdef void add_item(void *total, const DictItem *item) noexcept nogil:
     (<uint64_t *>total)[0] += item.length + item.value_length
 
 
+cdef void add_member(void *total, const Leaf *leaf, uint32_t place) noexcept nogil:
+    cdef size_t n = 0
+    leaf_member(leaf, place, &n)
+    (<uint64_t *>total)[0] += n
+
+
 cdef tuple search_step(Keyspace keyspace, int database, bytes name, place):
     """Return the next cursor, and the largest piece in this part of a collection.
 
@@ -88,11 +95,12 @@ cdef tuple search_step(Keyspace keyspace, int database, bytes name, place):
         return 0, largest_stream_piece(<const Stream *>value)
     if entry_encoding(entry) != ENCODING_HT and not is_sorted:
         return 0, store_entry_footprint(keyspace.store, entry)      # a compact value has one piece
-    if is_sorted:
-        value = (<const Zset *>value).members
     for _ in range(<int>BUCKETS_PER_STEP):
         bucket = 0
-        cursor = dict_scan(<const Dict *>value, cursor, add_item, &bucket)
+        if is_sorted:
+            cursor = zset_scan(<const Zset *>value, cursor, add_member, &bucket)
+        else:
+            cursor = dict_scan(<const Dict *>value, cursor, add_item, &bucket)
         largest = max(largest, bucket)
         if cursor == 0:
             break

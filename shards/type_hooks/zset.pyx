@@ -19,7 +19,7 @@ from persistence.rdb.reader cimport (
 )
 from persistence.rdb.skip cimport skip_string
 from protocol.buffer cimport Buffer, buffer_append
-from protocol.native cimport compare_bytes, load64, prefetch
+from protocol.native cimport compare_bytes, load64
 from protocol.numbers cimport format_double
 from shards.type_hooks.common cimport has_repeats, is_compact, is_missing, is_whole
 from shards.execution.undo.elements cimport UndoHooks
@@ -36,10 +36,10 @@ from shards.types.listpack cimport (
     Element, Listpack, listpack_first, listpack_free, listpack_get, listpack_next, listpack_text,
     listpack_validate,
 )
+from shards.types.scoreleaf cimport Leaf, leaf_member, leaf_score
 from shards.types.scoretree cimport (
-    Node, Page, Zset, ZsetCursor, node_member, page_nodes, zcursor_next, zcursor_node,
-    zcursor_previous, zset_check, zset_count, zset_find, zset_insert, zset_leaves, zset_remove,
-    zset_seek_last, zset_seek_rank, zset_update,
+    Zset, ZsetCursor, zcursor_member, zcursor_next, zcursor_score, zset_check, zset_count,
+    zset_find, zset_insert, zset_leaves, zset_remove, zset_seek_rank, zset_update,
 )
 from shards.types.zset cimport (
     ADD_INSERTED, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_expect, sorted_item,
@@ -59,22 +59,25 @@ cdef uint8_t rdb_type(EntryEncoding encoding, const void *value) noexcept nogil:
     return RDB_ZSET_LISTPACK if encoding == ENCODING_LISTPACK else RDB_ZSET_2
 
 
-cdef void encode_member(Buffer *out, const Node *node, Compression compress) noexcept nogil:
-    cdef size_t n
-    cdef const char *member = node_member(node, &n)
-    cdef double score = node.score
-    encode_string(out, member, n, compress)
-    buffer_append(out, &score, 8)
+cdef void encode_leaf(Buffer *out, const Leaf *leaf, Compression compress) noexcept nogil:
+    cdef uint32_t place = leaf.count
+    cdef const char *member
+    cdef size_t n = 0
+    cdef double score
+    while place:
+        place -= 1
+        member, score = leaf_member(leaf, place, &n), leaf_score(leaf, place)
+        encode_string(out, member, n, compress)
+        buffer_append(out, &score, 8)
 
 
 cdef void encode_zset(Buffer *out, const Zset *zset, Compression compress) noexcept nogil:
     """From the last member to the first: whoever reads them inserts each at the front."""
-    cdef ZsetCursor cursor
-    cdef bint more = zset_seek_last(zset, &cursor)
+    cdef const Leaf *leaf = zset.leaves[zset.last]
     encode_length(out, zset_count(zset))
-    while more:
-        encode_member(out, zcursor_node(&cursor), compress)
-        more = zcursor_previous(&cursor)
+    while leaf != NULL:
+        encode_leaf(out, leaf, compress)
+        leaf = zset.leaves[leaf.previous]
 
 
 cdef void encode(Encoder *encoder, const void *value) noexcept nogil:
@@ -90,22 +93,15 @@ cdef uint64_t leading_count(const void *value) noexcept nogil:
 
 
 cdef uint32_t part_count(const void *value) noexcept nogil:
-    return zset_leaves(<Zset *>value, NULL)
+    return (<const Zset *>value).leaf_count
 
 
 cdef void list_nodes(const void *value, void **nodes, Id *ids) noexcept nogil:
-    zset_leaves(<Zset *>value, <Page **>nodes)
+    zset_leaves(<Zset *>value, <Leaf **>nodes)
 
 
 cdef void encode_node(Encoder *encoder, const void *node, const Id *id) noexcept nogil:
-    cdef const Page *page = <const Page *>node
-    cdef uint32_t i
-    for i in range(page.count):
-        prefetch(page_nodes(page)[i])
-    i = page.count
-    while i:
-        i -= 1
-        encode_member(encoder.out, page_nodes(page)[i], <Compression>encoder.compress)
+    encode_leaf(encoder.out, <const Leaf *>node, <Compression>encoder.compress)
 
 
 # Decoding
@@ -303,9 +299,10 @@ cdef void log_piece(object log, uint8_t rdb_type, Reader *reader, const void *va
 # Rollback
 
 cdef void record_score(Records *records, const char *name, size_t n,
-                       const Node *node) noexcept nogil:
-    cdef double score = node.score if node != NULL else 0
-    cdef UndoRecord *record = add_record(records, EDIT_MEMBER, node != NULL, name, n, NULL, 0)
+                       const ZsetCursor *cursor) noexcept nogil:
+    cdef bint existed = cursor.leaf != NULL
+    cdef double score = zcursor_score(cursor) if existed else 0
+    cdef UndoRecord *record = add_record(records, EDIT_MEMBER, existed, name, n, NULL, 0)
     memcpy(record.numbers, &score, sizeof(score))
 
 
@@ -316,12 +313,13 @@ cdef void record_edit(Records *records, const Edit *edit) noexcept nogil:
     cdef ZsetCursor cursor
     cdef uint64_t _
     if edit.kind == EDIT_MEMBER:
-        record_score(records, name, n, zset_find(zset, dict_hash(zset.members, name, n), name, n))
+        zset_find(zset, dict_hash(zset.members, name, n), name, n, &cursor)
+        record_score(records, name, n, &cursor)
         return
     zset_seek_rank(zset, edit.first, &cursor)
     for _ in range(edit.count):
-        name = node_member(zcursor_node(&cursor), &n)
-        record_score(records, name, n, zcursor_node(&cursor))
+        name = zcursor_member(&cursor, &n)
+        record_score(records, name, n, &cursor)
         zcursor_next(&cursor)
 
 
@@ -331,16 +329,17 @@ cdef void revert_edit(Store *store, const Key *key, Entry *entry,
     cdef Zset *zset = <Zset *>entry_pointer(entry)
     cdef const char *name = record_name(record)
     cdef uint64_t hash = dict_hash(zset.members, name, record.name_length)
-    cdef Node *node = zset_find(zset, hash, name, record.name_length)
+    cdef ZsetCursor cursor
+    cdef bint exists = zset_find(zset, hash, name, record.name_length, &cursor)
     cdef double score
     memcpy(&score, record.numbers, sizeof(score))
     if not record.existed:
-        if node != NULL:
-            zset_remove(pool, zset, node)
-    elif node == NULL:
+        if exists:
+            zset_remove(pool, zset, &cursor)
+    elif not exists:
         zset_insert(pool, zset, hash, score, name, record.name_length)
     else:
-        zset_update(pool, zset, node, score)
+        zset_update(pool, zset, hash, &cursor, score)
 
 
 # Inspection

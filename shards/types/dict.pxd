@@ -1,4 +1,4 @@
-"""The members of a big set, the fields and values of a big hash, the nodes of a big sorted set.
+"""The members of a big set, the fields and values of a big hash, the index of a big sorted set.
 
 Linear hashing over packed blocks. A bucket is one allocation that holds about ten members as
 records, one after the other, so that a member costs its bytes and two or three more. The table
@@ -10,7 +10,7 @@ operation ever does more than that.
     record of a set     tag  length  member
     record of a hash    tag  length  value length  field  value
     a far record        tag  255  pointer to a Far: members and values above rules.inline_max
-    record of nodes     pointer << 16 | tag (16 bits): the member is in the node, elsewhere
+    a reference         five bytes that tell the dict's owner where the member is
 
 Contract
 1. `data` and `value` of an item point into the dict: they die with the next change of it. What is
@@ -36,11 +36,12 @@ from shards.memory.siphash cimport siphash13
 cdef enum DictKind:
     DICT_SET = 0
     DICT_HASH = 1
-    DICT_NODES = 2
+    DICT_REFERENCES = 2         # no function that takes a member or returns an item applies
 
 cdef enum:
     SEGMENT_BITS = 9
     SEGMENT_BUCKETS = 512
+    REFERENCE_BYTES = 5
     INLINE_MAX = 240            # the highest rules.inline_max: a length is one byte, 255 means far
 
 cdef struct DictRules:          # the same for all dicts of a store; outlives them
@@ -48,8 +49,6 @@ cdef struct DictRules:          # the same for all dicts of a store; outlives th
     uint32_t grow_at            # members a bucket, on average, above which a bucket is split
     uint32_t shrink_at          # and below which two are joined; below half of grow_at
     uint32_t inline_max         # bytes of a member, or of field and value, inside a block
-    # For DICT_NODES: the member of a node.
-    const char *(*node_member)(const void *node, size_t *n) noexcept nogil
 
 cdef packed struct Block:       # of a bucket; the records follow
     uint32_t used               # bytes of records
@@ -70,7 +69,8 @@ cdef struct Dict:
     uint32_t mask               # the smallest 2^n - 1 that is not below buckets - 1
     uint32_t rest_size          # pointers that fit into `rest`
     uint16_t first_size         # 4 to 512
-    uint16_t largest            # no bucket has ever had more members
+    uint16_t largest            # no bucket has more members
+    uint16_t largest_lately     # nor has one that was split or has grown since `mask` last grew
     uint8_t kind                # DictKind
 
 cdef struct DictItem:
@@ -78,7 +78,6 @@ cdef struct DictItem:
     size_t length
     char *value                 # of a hash; may be overwritten, in its length
     size_t value_length
-    void *node                  # of DICT_NODES
 
 cdef struct DictIterator:       # zeroed: before the first member
     uint32_t bucket
@@ -87,18 +86,22 @@ cdef struct DictIterator:       # zeroed: before the first member
 ctypedef void (*DictVisit)(void *context, const DictItem *item) noexcept nogil
 # Returns the block, or a copy that replaces it in the pool.
 ctypedef void *(*DictMove)(void *context, Pool *pool, void *block, size_t size) noexcept
+# Computes the hash of each member that a bucket refers to.
+ctypedef void (*DictRehash)(const Dict *dict, void *context, uint32_t bucket,
+                            uint64_t *hashes) noexcept nogil
 
 cdef void dict_rules_default(DictRules *rules, const uint64_t *seed) noexcept nogil
 
 cdef Dict *dict_new(Pool *pool, const DictRules *rules, DictKind kind) noexcept nogil
-# The nodes of DICT_NODES are not freed. O(n).
+# O(n).
 cdef void dict_free(Pool *pool, Dict *dict) noexcept nogil
-# Members and values; not for DICT_NODES. O(n).
+# Members and values. O(n).
 cdef Dict *dict_copy(Pool *pool, const Dict *dict) noexcept nogil
 
-# Give each allocation, but those of `deadlines`, to `move`. Returns the dict's new address. For at
-# most SEGMENT_BUCKETS, and not for DICT_NODES. Its order and cursors stay. O(n)
-cdef Dict *dict_relocate(Pool *pool, Dict *dict, DictMove move, void *context) noexcept
+# Give the allocations of the buckets in [first, end) to `move`, and with bucket 0 those of the dict
+# itself, but not `deadlines`. Returns the dict's new address. Its order and cursors stay.
+cdef Dict *dict_relocate(Pool *pool, Dict *dict, uint32_t first, uint32_t end, DictMove move,
+                         void *context) noexcept
 
 # Split buckets until there are so many, to iterate as the dict that it is a copy of. O(added)
 cdef void dict_grow(Pool *pool, Dict *dict, uint32_t buckets) noexcept nogil
@@ -130,15 +133,25 @@ cdef void dict_visit(const Dict *dict, const Block *block, DictVisit visit,
 # Of a set: a new one with the members that `keep` wants. It hashes none of them. O(n)
 cdef Dict *dict_filter(Pool *pool, const Dict *dict, void *context,
                        bint (*keep)(void *, const DictItem *) noexcept nogil) noexcept nogil
-# DICT_NODES: as above; a removed node need not be readable any more.
-cdef void *dict_find_node(const Dict *dict, uint64_t hash, const char *data,
-                          size_t n) noexcept nogil
-cdef void dict_reserve_nodes(Pool *pool, Dict *dict, uint64_t *hashes, size_t count) noexcept nogil
-cdef void dict_insert_node(Pool *pool, Dict *dict, uint64_t hash, void *node) noexcept nogil
-cdef bint dict_remove_node(Pool *pool, Dict *dict, uint64_t hash, const void *node) noexcept nogil
+# The bucket that dict_scan would visit. The cursor advances.
+cdef uint32_t dict_scan_bucket(const Dict *dict, uint64_t *cursor) noexcept nogil
+
+# Size an empty dict exactly for references with these hashes, which must be inserted next.
+cdef void dict_reserve_references(Pool *pool, Dict *dict, uint64_t *hashes,
+                                  size_t count) noexcept nogil
+# `rehash` is called before a bucket is split.
+cdef void dict_insert_reference(Pool *pool, Dict *dict, uint64_t hash, const uint8_t *reference,
+                                DictRehash rehash, void *context) noexcept nogil
+# `reference` points into the bucket of `hash`.
+cdef void dict_remove_reference(Pool *pool, Dict *dict, uint64_t hash,
+                                uint8_t *reference) noexcept nogil
 
 # Every invariant, and the bytes recounted. O(n). AssertionError.
 cdef int dict_check(const Dict *dict) except -1
+
+
+cdef inline uint8_t *block_records(const Block *block) noexcept nogil:
+    return <uint8_t *>block + sizeof(Block)
 
 
 cdef inline uint64_t dict_hash(const Dict *dict, const char *data, size_t n) noexcept nogil:
@@ -150,7 +163,7 @@ cdef inline uint64_t dict_count(const Dict *dict) noexcept nogil:
 
 
 cdef inline uint64_t dict_footprint(const Dict *dict) noexcept nogil:
-    """Bytes of memory, all included but the nodes of DICT_NODES. O(1)."""
+    """Bytes of memory, all included. O(1)."""
     return dict.bytes
 
 

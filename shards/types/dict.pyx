@@ -8,7 +8,7 @@ bucket in turn, full or not; hashes are good, so that no bucket is long for long
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
 
-from protocol.native cimport DEBUG, fatal, likely, load64, prefetch, store64, unlikely
+from protocol.native cimport fatal, likely, load64, prefetch, store64, unlikely
 from shards.memory.allocation cimport (
     Pool,
     before_node,
@@ -26,7 +26,6 @@ from shards.types.edits cimport before_member
 cdef enum:
     FAR = 255
     FAR_RECORD_BYTES = 10
-    NODE_RECORD_BYTES = 8
     FIRST_SIZE_MIN = 4
     SCRATCH_BYTES = 4096
     COUNT_MAX = 65535
@@ -39,22 +38,17 @@ cdef void dict_rules_default(DictRules *rules, const uint64_t *seed) noexcept no
     rules.grow_at = 10
     rules.shrink_at = 4
     rules.inline_max = 128
-    rules.node_member = NULL
 
 
 # Records
-
-cdef inline uint8_t *block_records(const Block *block) noexcept nogil:
-    return <uint8_t *>block + sizeof(Block)
-
 
 cdef inline uint8_t hash_tag(uint64_t hash) noexcept nogil:
     return <uint8_t>(hash >> 56)
 
 
 cdef inline size_t record_bytes(uint8_t kind, const uint8_t *record) noexcept nogil:
-    if kind == DICT_NODES:
-        return NODE_RECORD_BYTES
+    if kind == DICT_REFERENCES:
+        return REFERENCE_BYTES
     if unlikely(record[1] == FAR):
         return FAR_RECORD_BYTES
     if kind == DICT_SET:
@@ -66,26 +60,12 @@ cdef inline Far *record_far(const uint8_t *record) noexcept nogil:
     return <Far *><size_t>load64(record + 2)
 
 
-cdef inline void *record_node(const uint8_t *record) noexcept nogil:
-    return <void *><size_t>(load64(record) >> 16)
-
-
-cdef inline uint64_t node_record(const void *node, uint64_t hash) noexcept nogil:
-    if DEBUG and <size_t>node >> 48:
-        fatal("a node's address has more than 48 bits")
-    return <uint64_t><size_t>node << 16 | hash >> 48
-
-
 cdef inline void record_read(const Dict *dict, const uint8_t *record,
                              DictItem *item) noexcept nogil:
     cdef Far *far
     item.value = NULL
     item.value_length = 0
-    item.node = NULL
-    if dict.kind == DICT_NODES:
-        item.node = record_node(record)
-        item.data = dict.rules.node_member(item.node, &item.length)
-    elif unlikely(record[1] == FAR):
+    if unlikely(record[1] == FAR):
         far = record_far(record)
         item.data = <const char *>(far + 1)
         item.length = far.length
@@ -108,7 +88,7 @@ cdef inline uint64_t record_hash(const Dict *dict, const uint8_t *record) noexce
 
 
 cdef inline bint record_is_far(const Dict *dict, const uint8_t *record) noexcept nogil:
-    return dict.kind != DICT_NODES and record[1] == FAR
+    return dict.kind != DICT_REFERENCES and record[1] == FAR
 
 
 cdef inline bint fits_inline(const Dict *dict, size_t n, size_t value_n) noexcept nogil:
@@ -184,8 +164,9 @@ cdef inline void block_cut(Block *block, uint8_t *record, size_t size) noexcept 
 
 
 cdef inline void block_added(Dict *dict, Block *block) noexcept nogil:
-    if unlikely(block.count > dict.largest):
-        dict.largest = block.count
+    if unlikely(block.count > dict.largest_lately):
+        dict.largest_lately = block.count
+        dict.largest = max(dict.largest, block.count)
 
 
 # The directory
@@ -221,6 +202,8 @@ cdef void directory_push(Pool *pool, Dict *dict) noexcept nogil:
     dict.buckets += 1
     if bucket > dict.mask:
         dict.mask = dict.mask << 1 | 1
+        # Every bucket has been split since the last time, so older peaks no longer count.
+        dict.largest, dict.largest_lately = dict.largest_lately, 0
     dict_place(dict, bucket)[0] = NULL
 
 
@@ -231,6 +214,7 @@ cdef void directory_pop(Pool *pool, Dict *dict) noexcept nogil:
     dict.buckets = bucket
     if bucket - 1 <= dict.mask >> 1:
         dict.mask >>= 1
+        dict.largest_lately = dict.largest
     if bucket >= SEGMENT_BUCKETS:
         if bucket & (SEGMENT_BUCKETS - 1) == 0:
             segment = (bucket >> SEGMENT_BITS) - 1
@@ -252,14 +236,12 @@ cdef inline void before_bucket(const Pool *pool, const Dict *dict, uint32_t buck
     before_node(pool, dict, <const void *>(<size_t>bucket + 1))
 
 
-cdef inline void prefetch_nodes(const Block *block) noexcept nogil:
-    cdef size_t i
-    for i in range(block.count):
-        prefetch(record_node(block_records(block) + i * NODE_RECORD_BYTES))
+cdef void split(Pool *pool, Dict *dict, const uint64_t *hashes) noexcept nogil:
+    """Grow by one bucket, to which the bucket that it is the upper half of gives its members.
 
-
-cdef void split(Pool *pool, Dict *dict) noexcept nogil:
-    """Grow by one bucket, to which the bucket that it is the upper half of gives its members."""
+    `hashes` are those of that bucket's references; NULL if the records have the members.
+    """
+    cdef uint64_t hash
     cdef uint8_t scratch[SCRATCH_BYTES]
     cdef uint8_t *moved = scratch
     cdef uint32_t target = dict.buckets
@@ -283,13 +265,16 @@ cdef void split(Pool *pool, Dict *dict) noexcept nogil:
         moved = <uint8_t *>c_malloc(block.used)
         if moved == NULL:
             out_of_memory(block.used)
-    if dict.kind == DICT_NODES:
-        prefetch_nodes(block)
     record = kept = block_records(block)
     end = record + block.used
     while record < end:
         size = record_bytes(dict.kind, record)
-        if <uint32_t>record_hash(dict, record) & dict.mask == target:
+        if hashes == NULL:
+            hash = record_hash(dict, record)
+        else:
+            hash = hashes[0]
+            hashes += 1
+        if <uint32_t>hash & dict.mask == target:
             memcpy(moved + moved_bytes, record, size)
             moved_bytes += size
             moved_count += 1
@@ -297,14 +282,16 @@ cdef void split(Pool *pool, Dict *dict) noexcept nogil:
             memmove(kept, record, size)
             kept += size
         record += size
+    block.used -= <uint32_t>moved_bytes
+    block.count -= moved_count
+    block_added(dict, block)
     if moved_count:
-        block.used -= <uint32_t>moved_bytes
-        block.count -= moved_count
         block_trim(pool, place, True)
         other = block_reserve(pool, dict_place(dict, target), moved_bytes)
         memcpy(block_records(other), moved, moved_bytes)
         other.used = <uint32_t>moved_bytes
         other.count = moved_count
+        block_added(dict, other)
     if unlikely(moved != scratch):
         c_free(moved)
 
@@ -331,19 +318,19 @@ cdef void join(Pool *pool, Dict *dict) noexcept nogil:
 cdef void dict_grow(Pool *pool, Dict *dict, uint32_t buckets) noexcept nogil:
     cdef uint64_t before = pool.bytes
     while dict.buckets < buckets:
-        split(pool, dict)
+        split(pool, dict, NULL)
     dict.bytes += pool.bytes - before
 
 
-cdef inline void inserted(Pool *pool, Dict *dict, Block *block, size_t size) noexcept nogil:
+cdef inline bint inserted(Dict *dict, Block *block, size_t size) noexcept nogil:
+    """Returns whether the dict has to grow."""
     block.used += <uint32_t>size
     if unlikely(block.count == COUNT_MAX):
         fatal("a bucket has too many members")
     block.count += 1
     block_added(dict, block)
     dict.count += 1
-    if dict.count > <uint64_t>dict.buckets * dict.rules.grow_at:
-        split(pool, dict)
+    return dict.count > <uint64_t>dict.buckets * dict.rules.grow_at
 
 
 cdef inline void removed(Pool *pool, Dict *dict) noexcept nogil:
@@ -389,33 +376,6 @@ cdef bint dict_find(const Dict *dict, uint64_t hash, const char *data, size_t n,
     return True
 
 
-cdef inline uint8_t *node_find(const Dict *dict, Block *block, uint64_t hash, const char *data,
-                               size_t n) noexcept nogil:
-    cdef uint64_t tag = hash >> 48
-    cdef uint8_t *record
-    cdef uint8_t *end
-    cdef const char *member
-    cdef size_t length
-    if block == NULL:
-        return NULL
-    record = block_records(block)
-    end = record + block.used
-    while record < end:
-        if load64(record) & 0xFFFF == tag:
-            member = dict.rules.node_member(record_node(record), &length)
-            if length == n and memcmp(member, data, n) == 0:
-                return record
-        record += NODE_RECORD_BYTES
-    return NULL
-
-
-cdef void *dict_find_node(const Dict *dict, uint64_t hash, const char *data,
-                          size_t n) noexcept nogil:
-    cdef uint8_t *record = node_find(
-        dict, dict_place(dict, dict_bucket(dict, hash))[0], hash, data, n)
-    return record_node(record) if record != NULL else NULL
-
-
 # Changing
 
 cdef Dict *dict_new(Pool *pool, const DictRules *rules, DictKind kind) noexcept nogil:
@@ -443,7 +403,7 @@ cdef void dict_free(Pool *pool, Dict *dict) noexcept nogil:
             prefetch(ahead)
         if block == NULL:
             continue
-        if dict.kind != DICT_NODES:
+        if dict.kind != DICT_REFERENCES:
             record = block_records(block)
             end = record + block.used
             while record < end:
@@ -459,22 +419,30 @@ cdef void dict_free(Pool *pool, Dict *dict) noexcept nogil:
     pool_free(pool, dict)
 
 
-cdef Dict *dict_relocate(Pool *pool, Dict *dict, DictMove move, void *context) noexcept:
+cdef Dict *dict_relocate(Pool *pool, Dict *dict, uint32_t first, uint32_t end, DictMove move,
+                         void *context) noexcept:
     cdef uint64_t before = pool.bytes
     cdef uint32_t bucket
+    cdef Block ***segment
+    cdef Block **place
     cdef Block *block
     cdef uint8_t *record
     cdef Far *far
-    dict = <Dict *>move(context, pool, dict, sizeof(Dict))
-    dict.first = <Block **>move(context, pool, dict.first, dict.first_size * sizeof(Block *))
-    for bucket in range(dict.buckets):
-        block = dict.first[bucket]
-        if block == NULL:
+    if first == 0:
+        dict = <Dict *>move(context, pool, dict, sizeof(Dict))
+        dict.first = <Block **>move(context, pool, dict.first, dict.first_size * sizeof(Block *))
+    for bucket in range(first, min(end, dict.buckets)):
+        if bucket and bucket % SEGMENT_BUCKETS == 0:
+            segment = &dict.rest[(bucket >> SEGMENT_BITS) - 1]
+            segment[0] = <Block **>move(
+                context, pool, segment[0], SEGMENT_BUCKETS * sizeof(Block *))
+        place = dict_place(dict, bucket)
+        if place[0] == NULL:
             continue
-        block = dict.first[bucket] = <Block *>move(context, pool, block, sizeof(Block) + block.used)
+        block = place[0] = <Block *>move(context, pool, place[0], sizeof(Block) + place[0].used)
         record = block_records(block)
         while record < block_records(block) + block.used:
-            if record[1] == FAR:
+            if record_is_far(dict, record):
                 far = record_far(record)
                 far = <Far *>move(context, pool, far, sizeof(Far) + far.length + far.value_length)
                 store64(record + 2, <uint64_t><size_t>far)
@@ -492,8 +460,6 @@ cdef Dict *dict_copy(Pool *pool, const Dict *dict) noexcept nogil:
     cdef uint8_t *record
     cdef uint8_t *end
     cdef Far *far
-    if DEBUG and dict.kind == DICT_NODES:
-        fatal("a dict of nodes cannot be copied")
     before = pool.bytes
     while copy.buckets < dict.buckets:
         directory_push(pool, copy)
@@ -513,7 +479,7 @@ cdef Dict *dict_copy(Pool *pool, const Dict *dict) noexcept nogil:
                 store64(record + 2, <uint64_t><size_t>far)
             record += record_bytes(copy.kind, record)
     copy.count = dict.count
-    copy.largest = dict.largest
+    copy.largest, copy.largest_lately = dict.largest, dict.largest_lately
     copy.bytes += pool.bytes - before
     return copy
 
@@ -588,7 +554,8 @@ cdef void dict_insert(Pool *pool, Dict *dict, uint64_t hash, const char *data, s
         record[0] = hash_tag(hash)
         record[1] = FAR
         store64(record + 2, <uint64_t><size_t>far_new(pool, data, n, value, value_n))
-    inserted(pool, dict, block, size)
+    if inserted(dict, block, size):
+        split(pool, dict, NULL)
     dict.bytes += pool.bytes - before
 
 
@@ -676,8 +643,8 @@ cdef bint dict_remove(Pool *pool, Dict *dict, uint64_t hash, const char *data,
     return True
 
 
-cdef void dict_reserve_nodes(Pool *pool, Dict *dict, uint64_t *hashes, size_t count) noexcept nogil:
-    """Size an empty dict exactly for nodes with these hashes, which must be inserted next."""
+cdef void dict_reserve_references(Pool *pool, Dict *dict, uint64_t *hashes,
+                                  size_t count) noexcept nogil:
     cdef uint64_t before = pool.bytes
     cdef Block **place
     cdef uint32_t bucket
@@ -686,7 +653,7 @@ cdef void dict_reserve_nodes(Pool *pool, Dict *dict, uint64_t *hashes, size_t co
         directory_push(pool, dict)
     for i in range(count):      # until they are allocated, the blocks' pointers hold their sizes
         place = dict_place(dict, dict_bucket(dict, hashes[i]))
-        place[0] = <Block *>(<size_t>place[0] + NODE_RECORD_BYTES)
+        place[0] = <Block *>(<size_t>place[0] + REFERENCE_BYTES)
     for bucket in range(dict.buckets):
         place = dict_place(dict, bucket)
         size, place[0] = <size_t>place[0], NULL
@@ -695,34 +662,39 @@ cdef void dict_reserve_nodes(Pool *pool, Dict *dict, uint64_t *hashes, size_t co
     dict.bytes += pool.bytes - before
 
 
-cdef void dict_insert_node(Pool *pool, Dict *dict, uint64_t hash, void *node) noexcept nogil:
+cdef void split_references(Pool *pool, Dict *dict, DictRehash rehash, void *context) noexcept nogil:
+    cdef uint32_t source = dict.buckets & (
+        dict.mask if dict.buckets > dict.mask else dict.mask >> 1)
+    cdef const Block *block = dict_place(dict, source)[0]
+    cdef uint64_t *hashes = NULL
+    if block != NULL:
+        hashes = <uint64_t *>c_malloc(block.count * sizeof(uint64_t))
+        if hashes == NULL:
+            out_of_memory(block.count * sizeof(uint64_t))
+        rehash(dict, context, source, hashes)
+    split(pool, dict, hashes)
+    c_free(hashes)
+
+
+cdef void dict_insert_reference(Pool *pool, Dict *dict, uint64_t hash, const uint8_t *reference,
+                                DictRehash rehash, void *context) noexcept nogil:
     cdef uint64_t before = pool.bytes
     cdef Block **place = dict_place(dict, dict_bucket(dict, hash))
-    cdef Block *block = block_reserve(pool, place, NODE_RECORD_BYTES)
-    store64(block_records(block) + block.used, node_record(node, hash))
-    inserted(pool, dict, block, NODE_RECORD_BYTES)
+    cdef Block *block = block_reserve(pool, place, REFERENCE_BYTES)
+    memcpy(block_records(block) + block.used, reference, REFERENCE_BYTES)
+    if inserted(dict, block, REFERENCE_BYTES):
+        split_references(pool, dict, rehash, context)
     dict.bytes += pool.bytes - before
 
 
-cdef bint dict_remove_node(Pool *pool, Dict *dict, uint64_t hash,
-                           const void *node) noexcept nogil:
+cdef void dict_remove_reference(Pool *pool, Dict *dict, uint64_t hash,
+                                uint8_t *reference) noexcept nogil:
     cdef Block **place = dict_place(dict, dict_bucket(dict, hash))
-    cdef Block *block = place[0]
     cdef uint64_t before = pool.bytes
-    cdef uint64_t wanted = node_record(node, hash)
-    cdef uint8_t *record
-    cdef size_t i
-    if block == NULL:
-        return False
-    for i in range(block.count):
-        record = block_records(block) + i * NODE_RECORD_BYTES
-        if load64(record) == wanted:
-            block_cut(block, record, NODE_RECORD_BYTES)
-            block_trim(pool, place, False)
-            removed(pool, dict)
-            dict.bytes += pool.bytes - before
-            return True
-    return False
+    block_cut(place[0], reference, REFERENCE_BYTES)
+    block_trim(pool, place, False)
+    removed(pool, dict)
+    dict.bytes += pool.bytes - before
 
 
 # All of them, or one at random
@@ -789,8 +761,6 @@ cdef void dict_visit(const Dict *dict, const Block *block, DictVisit visit,
     cdef DictItem item
     if block == NULL:
         return
-    if dict.kind == DICT_NODES:
-        prefetch_nodes(block)
     record = block_records(<Block *>block)
     end = record + block.used
     while record < end:
@@ -801,18 +771,24 @@ cdef void dict_visit(const Dict *dict, const Block *block, DictVisit visit,
 
 cdef uint64_t dict_scan(const Dict *dict, uint64_t cursor, DictVisit visit,
                         void *context) noexcept nogil:
+    cdef uint32_t bucket = dict_scan_bucket(dict, &cursor)
+    dict_visit(dict, dict_place(dict, bucket)[0], visit, context)
+    return cursor
+
+
+cdef uint32_t dict_scan_bucket(const Dict *dict, uint64_t *cursor) noexcept nogil:
     """Buckets are visited in the order of their reversed bits.
 
     In that order a bucket is where all the buckets stand that it will ever be split into, or
     was joined from: the cursor says how much of the space of reversed hashes has been seen.
     """
     cdef uint32_t mask = dict.mask >> 1
-    cdef uint32_t bucket = <uint32_t>cursor & mask
+    cdef uint32_t bucket = <uint32_t>cursor[0] & mask
     if <uint64_t>bucket + mask + 1 < dict.buckets:      # it is split: its halves go one by one
         mask = dict.mask
-        bucket = <uint32_t>cursor & mask
-    dict_visit(dict, dict_place(dict, bucket)[0], visit, context)
-    return reverse_bits(reverse_bits(bucket | ~mask) + 1)
+        bucket = <uint32_t>cursor[0] & mask
+    cursor[0] = reverse_bits(reverse_bits(bucket | ~mask) + 1)
+    return bucket
 
 
 # Checks and tests
@@ -828,14 +804,11 @@ cdef int check_record(const Dict *dict, const uint8_t *record, uint32_t bucket,
     cdef DictItem item
     cdef DictItem found
     cdef uint64_t hash
+    if dict.kind == DICT_REFERENCES:
+        return 0
     record_read(dict, record, &item)
     hash = dict_hash(dict, item.data, item.length)
     require(dict_bucket(dict, hash) == bucket, "a member is in the wrong bucket")
-    if dict.kind == DICT_NODES:
-        require(load64(record) & 0xFFFF == hash >> 48, "a node's tag is wrong")
-        require(dict_find_node(dict, hash, item.data, item.length) == item.node,
-                "a node is there twice")
-        return 0
     require(record[0] == hash_tag(hash), "a tag is wrong")
     require(dict_find(dict, hash, item.data, item.length, &found) and found.data == item.data,
             "a member is there twice")

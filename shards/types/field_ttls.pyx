@@ -10,7 +10,7 @@ from shards.types.listpack cimport (
     listpack_next, listpack_replace_integer, listpack_shrink, listpack_skip, listpack_text,
 )
 from shards.types.scoretree cimport (
-    Node, ZsetCursor, ZsetRange, node_member, zcursor_next, zcursor_node, zset_check, zset_copy,
+    ZsetCursor, ZsetRange, zcursor_member, zcursor_next, zcursor_score, zset_check, zset_copy,
     zset_count_below, zset_find, zset_insert, zset_new, zset_remove, zset_seek_first, zset_update,
 )
 
@@ -29,7 +29,7 @@ cdef int64_t earliest_deadline(EntryEncoding encoding, const void *value) noexce
         return pack_deadline(first) if first != NULL else 0
     if not zset_seek_first(dict_deadlines(<const Dict *>value), &cursor):
         return 0
-    return <int64_t>zcursor_node(&cursor).score
+    return <int64_t>zcursor_score(&cursor)
 
 
 cdef uint64_t count_due(EntryEncoding encoding, const void *value, int64_t now_ms) noexcept nogil:
@@ -54,7 +54,7 @@ cdef const char *earliest_field(EntryEncoding encoding, const void *value, char 
     if encoding == ENCODING_LISTPACK_EX:
         return listpack_text(listpack_first(<Listpack *>value), digits, n)
     zset_seek_first(dict_deadlines(<const Dict *>value), &cursor)
-    return node_member(zcursor_node(&cursor), n)
+    return zcursor_member(&cursor, n)
 
 
 # Dicts
@@ -62,22 +62,22 @@ cdef const char *earliest_field(EntryEncoding encoding, const void *value, char 
 cdef void tree_set_deadline(Pool *pool, Zset *tree, const char *name, size_t n,
                             int64_t deadline) noexcept nogil:
     cdef uint64_t hash = dict_hash(tree.members, name, n)
-    cdef Node *node = zset_find(tree, hash, name, n)
-    if node == NULL:
+    cdef ZsetCursor cursor
+    if not zset_find(tree, hash, name, n, &cursor):
         if deadline:
             zset_insert(pool, tree, hash, <double>deadline, name, n)
     elif deadline == 0:
-        zset_remove(pool, tree, node)
-    elif node.score != <double>deadline:
-        zset_update(pool, tree, node, <double>deadline)
+        zset_remove(pool, tree, &cursor)
+    elif zcursor_score(&cursor) != <double>deadline:
+        zset_update(pool, tree, hash, &cursor, <double>deadline)
 
 
 cdef int64_t dict_deadline(const Dict *dict, const char *field, size_t n) noexcept nogil:
     cdef Zset *tree = dict_deadlines(dict)
-    if tree == NULL:
+    cdef ZsetCursor cursor
+    if tree == NULL or not zset_find(tree, dict_hash(tree.members, field, n), field, n, &cursor):
         return 0
-    cdef Node *node = zset_find(tree, dict_hash(tree.members, field, n), field, n)
-    return <int64_t>node.score if node != NULL else 0
+    return <int64_t>zcursor_score(&cursor)
 
 
 cdef void dict_set_deadline(Pool *pool, const DictRules *rules, Dict *dict, const char *field,
@@ -167,7 +167,7 @@ cdef int check_deadlines(EntryEncoding encoding, const void *value) except -1:
         zset_check(dict_deadlines(dict))
         zset_seek_first(dict_deadlines(dict), &cursor)
         while cursor.leaf != NULL:
-            field = node_member(zcursor_node(&cursor), &n)
+            field = zcursor_member(&cursor, &n)
             if not dict_find(dict, dict_hash(dict, field, n), field, n, NULL):
                 raise AssertionError("a deleted field has a deadline")
             zcursor_next(&cursor)

@@ -1,900 +1,859 @@
-"""The tree of big sorted sets; contract and layout are in scoretree.pxd.
+"""The tree of large sorted sets; the contract and layout are in scoretree.pxd.
 
-A search for a place looks at scores alone, by halves and without branches. Members are compared
-only where scores repeat, and the node that is sought itself is known by its address.
+A search bisects the scores without branches, and compares members only where scores repeat.
+Leaves are level 0, and the pages above them level 1.
 """
 
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memmove, memset
+from libc.stdint cimport uint32_t, uint64_t
+from libc.string cimport memcpy, memmove
 
-from protocol.native cimport (
-    DEBUG, compare_bytes, fatal, likely, out_of_memory, prefetch, store64, unlikely,
-)
+from protocol.native cimport DEBUG, compare_bytes, fatal, prefetch, unlikely
 from shards.memory.allocation cimport (
-    Pool, before_node, c_free, c_malloc, malloc_usable_size, pool_alloc, pool_free,
+    Pool, before_node, malloc_usable_size, pool_alloc, pool_free, pool_resize,
 )
 from shards.types.dict cimport (
-    DICT_NODES, Dict, DictIterator, DictRules, dict_check, dict_count, dict_find_node, dict_free,
-    dict_hash, dict_insert_node, dict_new, dict_remove_node, dict_reserve_nodes, dict_rules_default,
+    DICT_REFERENCES, DictRules, dict_copy, dict_free, dict_new, dict_relocate, dict_rules_default,
 )
 from shards.types.edits cimport EDIT_RANKS, before_member, before_range
+from shards.types.scoreleaf cimport (
+    LEAF_BYTES, Leaf, Record, leaf_check, leaf_copy, leaf_empty, leaf_free_far, leaf_insert,
+    leaf_joined, leaf_member, leaf_part, leaf_relocate, leaf_remove, leaf_score, record_new,
+    record_take, stored_member,
+)
+from shards.types.scorenames cimport (
+    name_tag, names_add, names_add_all, names_check, names_move, names_move_all, names_remove,
+    names_renumber,
+)
 
 cdef enum:
-    CAPACITY_MIN = 4            # of a root that is a leaf
+    ROOT_CAPACITY_MIN = 4
+    IDS_MIN = 3
+    IDS_PER_LEAF_MAX = 16       # beyond that, the leaves are renumbered
     CACHE_LINE = 64
+    PREFETCHED_LINES = 9        # the scores of a page, or half of a typical leaf
+    RELOCATED_AT_ONCE = 16      # leaves, and as many buckets
 
-cdef struct Key:                # what is sought
+cdef enum Edge:                 # where the entry that has filled a leaf was inserted
+    MIDDLE
+    BEFORE_ALL
+    AFTER_ALL
+
+cdef struct Key:
     double score
     const char *member
     size_t length
-    const Node *node            # NULL: it has no entry
 
 cdef struct Entry:              # of a page
     double score
-    Node *node
-    Page *child                 # of inner pages only
-    uint32_t nodes              # below the child
+    uint32_t first_leaf
+    uint32_t count
+    Page *child                 # NULL above a leaf
 
-cdef struct Path:               # from the root down: path.pages[0] is the leaf
+cdef struct Path:               # by level
+    uint32_t leaf
     Page *pages[HEIGHT_MAX]
-    uint32_t places[HEIGHT_MAX]         # which child was taken; of the leaf, where the key belongs
-
-
-cdef const char *member_of(const void *node, size_t *n) noexcept nogil:
-    return node_member(<const Node *>node, n)
+    uint32_t places[HEIGHT_MAX]
 
 
 cdef void zset_rules_default(DictRules *rules, const uint64_t *seed) noexcept nogil:
+    """References are small, so a bucket takes many to spread the cost of its allocation."""
     dict_rules_default(rules, seed)
-    rules.node_member = member_of
+    rules.grow_at = 24
+    rules.shrink_at = 10
 
 
-cdef inline uint32_t min_of(uint32_t a, uint32_t b) noexcept nogil:
-    return a if a < b else b
+# Pages
+
+cdef inline double *page_scores(const Page *page) noexcept nogil:
+    return <double *><void *>(page + 1)
 
 
-cdef inline uint32_t max_of(uint32_t a, uint32_t b) noexcept nogil:
-    return a if a > b else b
-
-
-# Nodes and pages
-
-cdef inline Page **page_children(const Page *page) noexcept nogil:
-    return <Page **><void *>(page_nodes(page) + page.capacity)
+cdef inline uint32_t *page_leaves(const Page *page) noexcept nogil:
+    return <uint32_t *><void *>(page_scores(page) + page.capacity)
 
 
 cdef inline uint32_t *page_counts(const Page *page) noexcept nogil:
-    return <uint32_t *><void *>(page_children(page) + page.capacity)
+    return page_leaves(page) + page.capacity
+
+
+cdef inline Page **page_children(const Page *page) noexcept nogil:
+    return <Page **><void *>(page_counts(page) + page.capacity)
 
 
 cdef inline size_t page_bytes(uint32_t capacity, uint32_t level) noexcept nogil:
-    cdef size_t entry = sizeof(double) + sizeof(Node *)
-    if level:
-        entry += sizeof(Page *) + sizeof(uint32_t)
+    cdef size_t entry = sizeof(double) + 2 * sizeof(uint32_t) + (sizeof(Page *) if level > 1 else 0)
     return sizeof(Page) + capacity * entry
 
 
-cdef inline void *take(Pool *pool, Zset *zset, size_t size) noexcept nogil:
-    cdef uint64_t before = pool.bytes
-    cdef void *block = pool_alloc(pool, size)
-    zset.bytes += pool.bytes - before
-    return block
-
-
-cdef inline void give(Pool *pool, Zset *zset, void *block) noexcept nogil:
-    cdef uint64_t before = pool.bytes
-    pool_free(pool, block)
-    zset.bytes += pool.bytes - before
-
-
-cdef Page *page_new(Pool *pool, Zset *zset, uint32_t capacity, uint32_t level) noexcept nogil:
-    cdef Page *page = <Page *>take(pool, zset, page_bytes(capacity, level))
-    page.previous = page.next = NULL
-    page.count = 0
-    page.capacity = <uint16_t>capacity
+cdef Page *page_new(Pool *pool, uint32_t capacity, uint32_t level) noexcept nogil:
+    cdef Page *page = <Page *>pool_alloc(pool, page_bytes(capacity, level))
+    page.count, page.capacity = 0, capacity
     return page
 
 
-cdef Node *node_new(Pool *pool, Zset *zset, double score, const char *member,
-                    size_t n) noexcept nogil:
-    cdef bint is_long = n >= LENGTH_LONG
-    cdef Node *node = <Node *>take(pool, zset, sizeof(Node) + is_long * 8 + n)
-    cdef char *data = <char *>(node + 1)
-    node.score = score
-    if unlikely(is_long):
-        node.length = LENGTH_LONG
-        store64(data, n)
-        data += 8
-    else:
-        node.length = <uint8_t>n
-    memcpy(data, member, n)
-    return node
-
-
-cdef inline uint64_t nodes_before(const Page *page, uint32_t place) noexcept nogil:
-    """How many are below the children before a place."""
+cdef inline uint32_t members_before(const Page *page, uint32_t place) noexcept nogil:
     cdef const uint32_t *counts = page_counts(page)
-    cdef uint32_t i, nodes = 0
+    cdef uint32_t i, members = 0
     for i in range(place):
-        nodes += counts[i]
-    return nodes
-
-
-cdef inline uint32_t nodes_below(const Page *page, uint32_t level) noexcept nogil:
-    return <uint32_t>nodes_before(page, page.count) if level else page.count
+        members += counts[i]
+    return members
 
 
 cdef void copy_entries(Page *target, uint32_t at, const Page *source, uint32_t first,
-                       uint32_t count, uint32_t level) noexcept nogil:
-    """To another page."""
-    memcpy(page_scores(target) + at, page_scores(source) + first, count * sizeof(double))
-    memcpy(page_nodes(target) + at, page_nodes(source) + first, count * sizeof(Node *))
-    if level:
-        memcpy(page_children(target) + at, page_children(source) + first, count * sizeof(Page *))
-        memcpy(page_counts(target) + at, page_counts(source) + first, count * sizeof(uint32_t))
+                       uint32_t level) noexcept nogil:
+    """Replace the entries from `at` on by those of `source`, which may be the same page."""
+    cdef uint32_t count = source.count - first
+    memmove(page_scores(target) + at, page_scores(source) + first, count * sizeof(double))
+    memmove(page_leaves(target) + at, page_leaves(source) + first, count * sizeof(uint32_t))
+    memmove(page_counts(target) + at, page_counts(source) + first, count * sizeof(uint32_t))
+    if level > 1:
+        memmove(page_children(target) + at, page_children(source) + first, count * sizeof(Page *))
+    target.count = at + count
 
 
-cdef inline void shift_entries(Page *page, uint32_t target, uint32_t source, uint32_t count,
-                               uint32_t level) noexcept nogil:
-    memmove(page_scores(page) + target, page_scores(page) + source, count * sizeof(double))
-    memmove(page_nodes(page) + target, page_nodes(page) + source, count * sizeof(Node *))
-    if level:
-        memmove(page_children(page) + target, page_children(page) + source,
-                count * sizeof(Page *))
-        memmove(page_counts(page) + target, page_counts(page) + source, count * sizeof(uint32_t))
-
-
-cdef inline void insert_entry(Page *page, uint32_t level, uint32_t place,
-                              const Entry *entry) noexcept nogil:
-    shift_entries(page, place + 1, place, page.count - place, level)
+cdef void insert_entry(Page *page, uint32_t level, uint32_t place, Entry entry) noexcept nogil:
+    copy_entries(page, place + 1, page, place, level)
     page_scores(page)[place] = entry.score
-    page_nodes(page)[place] = entry.node
-    if level:
+    page_leaves(page)[place] = entry.first_leaf
+    page_counts(page)[place] = entry.count
+    if level > 1:
         page_children(page)[place] = entry.child
-        page_counts(page)[place] = entry.nodes
-    page.count += 1
 
 
-cdef inline void remove_entries(Page *page, uint32_t level, uint32_t place,
-                                uint32_t count) noexcept nogil:
-    page.count -= count
-    shift_entries(page, place, place + count, page.count - place, level)
+cdef inline void remove_entry(Page *page, uint32_t level, uint32_t place) noexcept nogil:
+    copy_entries(page, place, page, place + 1, level)
+
+
+cdef inline Entry entry_of_leaf(const Leaf *leaf) noexcept nogil:
+    return Entry(leaf_score(leaf, 0), leaf.id, leaf.count, NULL)
+
+
+cdef inline Entry entry_of_page(Page *page) noexcept nogil:
+    return Entry(page_scores(page)[0], page_leaves(page)[0], members_before(page, page.count), page)
+
+
+# Leaves and their IDs
+
+cdef void resize_table(Pool *pool, Zset *zset, uint32_t first_unused, uint32_t ids) noexcept nogil:
+    """All IDs before `first_unused` are in use."""
+    cdef size_t id
+    zset.leaves = <Leaf **>pool_resize(pool, zset.leaves, ids * sizeof(Leaf *))
+    zset.ids, zset.unused_id = ids, first_unused
+    for id in range(first_unused, ids):
+        zset.leaves[id] = <Leaf *>((id + 1) % ids << 1 | 1)
+
+
+cdef uint32_t take_id(Pool *pool, Zset *zset) noexcept nogil:
+    if zset.unused_id == 0:
+        resize_table(pool, zset, zset.ids, zset.ids + zset.ids // 2 + 2)
+    cdef uint32_t id = zset.unused_id
+    zset.unused_id = <uint32_t>(<size_t>zset.leaves[id] >> 1)
+    zset.leaf_count += 1
+    return id
+
+
+cdef void release_id(Zset *zset, uint32_t id) noexcept nogil:
+    zset.leaves[id] = <Leaf *>(<size_t>zset.unused_id << 1 | 1)
+    zset.unused_id = id
+    zset.leaf_count -= 1
+
+
+cdef void link(Zset *zset, uint32_t left, uint32_t right) noexcept nogil:
+    """Make two leaves neighbours. 0 is the end of the set."""
+    if left:
+        zset.leaves[left].next = right
+    else:
+        zset.first = right
+    if right:
+        zset.leaves[right].previous = left
+    else:
+        zset.last = left
+
+
+cdef void renumber_page(Leaf **leaves, Page *page, uint32_t level) noexcept nogil:
+    cdef uint32_t i
+    for i in range(page.count):
+        page_leaves(page)[i] = leaves[page_leaves(page)[i]].id
+        if level > 1:
+            renumber_page(leaves, page_children(page)[i], level - 1)
+
+
+cdef void renumber(Pool *pool, Zset *zset) noexcept nogil:
+    """Shrink the table of leaves. O(n)"""
+    cdef Leaf **old = zset.leaves
+    cdef Leaf *leaf = old[zset.first]
+    cdef uint32_t id
+    zset.leaves = <Leaf **>pool_alloc(pool, (zset.leaf_count + IDS_MIN) * sizeof(Leaf *))
+    zset.leaves[0] = NULL
+    resize_table(pool, zset, zset.leaf_count + 1, zset.leaf_count + IDS_MIN)
+    for id in range(1, zset.leaf_count + 1):
+        zset.leaves[id], leaf.id = leaf, id
+        leaf = old[leaf.next]
+        link(zset, id - 1, id)
+    link(zset, zset.leaf_count, 0)
+    names_renumber(zset.members, old)
+    if zset.height:
+        renumber_page(old, zset.root, zset.height)
+    pool_free(pool, old)
 
 
 # Searches
 
-cdef inline uint32_t place_of_score(const double *scores, uint32_t start, uint32_t end,
+cdef inline double score_at(const Page *page, const Leaf *leaf, uint32_t place) noexcept nogil:
+    """In searches, either `page` or `leaf` is NULL, and they are compiled for each case."""
+    return leaf_score(leaf, place) if page == NULL else page_scores(page)[place]
+
+
+cdef inline uint32_t place_of_score(const Page *page, const Leaf *leaf, uint32_t place,
                                     double score, bint behind) noexcept nogil:
-    """The first place in [start, end) with this score or a higher one; `behind`: a higher one."""
-    cdef const double *base = scores + start
-    cdef uint32_t left = end - start, half
+    """The first place from `place` on with this score or a higher one; `behind`: a higher one."""
+    cdef uint32_t half, left = (leaf.count if page == NULL else page.count) - place
+    cdef double other
     if left == 0:
-        return start
+        return place
     while left > 1:
         half = left >> 1
-        base += half * <uint32_t>(base[half - 1] <= score if behind else base[half - 1] < score)
+        other = score_at(page, leaf, place + half - 1)
+        place += half * <uint32_t>(other <= score if behind else other < score)
         left -= half
-    return <uint32_t>(base - scores) + <uint32_t>(
-        base[0] <= score if behind else base[0] < score)
+    other = score_at(page, leaf, place)
+    return place + <uint32_t>(other <= score if behind else other < score)
 
 
-cdef uint32_t place_among_equals(const Page *page, uint32_t low, const Key *key) noexcept nogil:
-    """From `low` on, where the key's score begins, the first place whose entry is not before it."""
-    cdef Node **nodes = page_nodes(page)
-    cdef uint32_t high, middle
-    cdef const char *member
-    cdef size_t n
-    if nodes[low] == key.node:
-        return low
-    high = place_of_score(page_scores(page), low, page.count, key.score, True)
+cdef inline bint is_after(const Leaf *leaf, uint32_t place, const Key *key) noexcept nogil:
+    cdef size_t n = 0
+    cdef const char *member = leaf_member(leaf, place, &n)
+    return compare_bytes(member, n, key.member, key.length) > 0
+
+
+cdef inline uint32_t place_after(const Zset *zset, const Page *page, const Leaf *leaf,
+                                 uint32_t first, const Key *key) noexcept nogil:
+    """The first place from `first` on whose entry comes after the key."""
+    cdef uint32_t middle, high = place_of_score(page, leaf, first, key.score, True)
+    if high == first or score_at(page, leaf, high - 1) != key.score:
+        return high
+    cdef uint32_t low = place_of_score(page, leaf, first, key.score, False)
     while low < high:
         middle = (low + high) >> 1
-        member = node_member(nodes[middle], &n)
-        if nodes[middle] != key.node and compare_bytes(member, n, key.member, key.length) < 0:
-            low = middle + 1
-        else:
+        if (is_after(leaf, middle, key) if page == NULL
+                else is_after(zset.leaves[page_leaves(page)[middle]], 0, key)):
             high = middle
+        else:
+            low = middle + 1
     return low
 
 
-cdef inline uint32_t leaf_place(const Page *page, const Key *key) noexcept nogil:
-    """Where the key is or belongs."""
-    cdef const double *scores = page_scores(page)
-    cdef uint32_t place = place_of_score(scores, 0, page.count, key.score, False)
-    if place < page.count and scores[place] == key.score:
-        return place_among_equals(page, place, key)
-    return place
-
-
-cdef inline uint32_t child_place(const Page *page, const Key *key) noexcept nogil:
-    """Which child the key belongs to: the last whose first node is not after it."""
-    cdef const double *scores = page_scores(page)
-    cdef uint32_t place = place_of_score(scores, 1, page.count, key.score, False)
-    if place < page.count and scores[place] == key.score:
-        place = place_among_equals(page, place, key)
-        if place < page.count and page_nodes(page)[place] == key.node:
-            return place
-    return place - 1
-
-
-cdef inline void prefetch_scores(const Page *page) noexcept nogil:
-    """All, since halving them would wait for one line after the other."""
-    cdef const char *line = <const char *>page
+cdef inline void prefetch_lines(const void *start) noexcept nogil:
+    """A bisection would otherwise wait for one line after another."""
     cdef uint32_t i
-    for i in range((sizeof(Page) + PAGE_CAPACITY * sizeof(double)) // CACHE_LINE + 1):
-        prefetch(line + i * CACHE_LINE)
+    for i in range(PREFETCHED_LINES):
+        prefetch(<const char *>start + i * CACHE_LINE)
 
 
-cdef inline Key key_of(const Node *node, double score) noexcept nogil:
+cdef inline Page *descend(Path *path, Page *page, uint32_t level, uint32_t place) noexcept nogil:
+    """Take the child at `place`. Returns NULL if that is a leaf."""
+    path.pages[level], path.places[level] = page, place
+    path.leaf = page_leaves(page)[place]
+    return page_children(page)[place] if level > 1 else NULL
+
+
+cdef void find_leaf(const Zset *zset, const Key *key, uint32_t id, Path *path) noexcept nogil:
+    """Find the last leaf that does not begin after the key. `id` is its ID if known, or 0."""
+    cdef Page *page = zset.root
+    cdef uint32_t place, level = zset.height
+    path.leaf = zset.first
+    while level:
+        if level == 1 and id:
+            place = 0
+            while page_leaves(page)[place] != id:
+                place += 1
+        else:
+            place = place_after(zset, page, NULL, 1, key) - 1
+        page = descend(path, page, level, place)
+        level -= 1
+        prefetch_lines(<void *>page if level else <void *>zset.leaves[path.leaf])
+
+
+cdef void find_place(const Zset *zset, const Key *key, Path *path) noexcept nogil:
+    path.places[0] = place_after(zset, NULL, zset.leaves[path.leaf], 0, key)
+
+
+cdef inline void find_outer_leaf(const Zset *zset, bint is_last, Path *path) noexcept nogil:
+    cdef Page *page = zset.root
+    cdef uint32_t level = zset.height
+    path.leaf = zset.first
+    while level:
+        page = descend(path, page, level, page.count - 1 if is_last else 0)
+        level -= 1
+
+
+cdef void find_cursor(const Zset *zset, const ZsetCursor *cursor, Path *path) noexcept nogil:
+    cdef uint32_t id = cursor.leaf.id
     cdef Key key
-    key.score = score
-    key.member = node_member(node, &key.length)
-    key.node = node
-    return key
+    if id == zset.first or id == zset.last:
+        find_outer_leaf(zset, id == zset.last, path)
+    else:
+        key.score, key.member = zcursor_score(cursor), zcursor_member(cursor, &key.length)
+        find_leaf(zset, &key, id, path)
+    path.places[0] = cursor.index
 
 
-cdef inline void find_path(const Zset *zset, const Key *key, Path *path) noexcept nogil:
-    cdef Page *page = zset.root
-    cdef uint32_t level = zset.height
-    while level:
-        path.pages[level] = page
-        path.places[level] = child_place(page, key)
-        page = page_children(page)[path.places[level]]
-        prefetch_scores(page)
-        level -= 1
-    path.pages[0] = page
-    path.places[0] = leaf_place(page, key)
-
-
-cdef inline void find_paths(const Zset *zset, const Key *key, const Key *other, Path *path,
-                            Path *other_path) noexcept nogil:
-    """Two at once, so that they wait for memory together."""
-    cdef Page *page = zset.root
-    cdef Page *other_page = zset.root
-    cdef uint32_t level = zset.height
-    while level:
-        path.pages[level] = page
-        other_path.pages[level] = other_page
-        path.places[level] = child_place(page, key)
-        page = page_children(page)[path.places[level]]
-        prefetch_scores(page)
-        other_path.places[level] = child_place(other_page, other)
-        other_page = page_children(other_page)[other_path.places[level]]
-        prefetch_scores(other_page)
-        level -= 1
-    path.pages[0] = page
-    other_path.pages[0] = other_page
-    path.places[0] = leaf_place(page, key)
-    other_path.places[0] = leaf_place(other_page, other)
-
-
-cdef inline void find_path_of_first(const Zset *zset, Path *path) noexcept nogil:
-    cdef Page *page = zset.root
-    cdef uint32_t level = zset.height
-    while level:
-        path.pages[level] = page
-        path.places[level] = 0
-        page = page_children(page)[0]
-        level -= 1
-    path.pages[0] = page
-    path.places[0] = 0
-
-
-cdef inline void find_path_of_end(const Zset *zset, Path *path) noexcept nogil:
-    """To the place after the last node."""
-    cdef Page *page = zset.root
-    cdef uint32_t level = zset.height
-    while level:
-        path.pages[level] = page
-        path.places[level] = <uint32_t>page.count - 1
-        page = page_children(page)[page.count - 1]
-        level -= 1
-    path.pages[0] = page
-    path.places[0] = page.count
-
-
-cdef inline void find_path_of_rank(const Zset *zset, uint64_t rank, Path *path) noexcept nogil:
+cdef void find_rank(const Zset *zset, uint64_t rank, Path *path) noexcept nogil:
     """There must be such a rank."""
     cdef Page *page = zset.root
     cdef const uint32_t *counts
-    cdef uint32_t level = zset.height, place
+    cdef uint32_t place, level = zset.height
+    path.leaf = zset.first
     while level:
-        counts = page_counts(page)
-        place = 0
+        counts, place = page_counts(page), 0
         while rank >= counts[place]:
             rank -= counts[place]
             place += 1
-        path.pages[level] = page
-        path.places[level] = place
-        page = page_children(page)[place]
+        page = descend(path, page, level, place)
         level -= 1
-    path.pages[0] = page
     path.places[0] = <uint32_t>rank
+    prefetch_lines(zset.leaves[path.leaf])
 
 
-cdef bint zset_is_below(const ZsetRange *range, const Node *node) noexcept nogil:
-    cdef const char *data
-    cdef size_t n
-    cdef int order
+cdef inline uint64_t rank_of(const Zset *zset, const Path *path) noexcept nogil:
+    cdef uint64_t rank = path.places[0]
+    cdef uint32_t level
+    for level in range(1, <uint32_t>zset.height + 1):
+        rank += members_before(path.pages[level], path.places[level])
+    return rank
+
+
+cdef bint zset_is_below(const ZsetRange *range, const Leaf *leaf, uint32_t place) noexcept nogil:
+    cdef size_t n = 0
     if range.by == BY_SCORE:
         if range.min_exclusive:
-            return node.score <= range.min_score
-        return node.score < range.min_score
+            return leaf_score(leaf, place) <= range.min_score
+        return leaf_score(leaf, place) < range.min_score
     if range.min_infinite:
         return range.min_infinite > 0
-    data = node_member(node, &n)
-    order = compare_bytes(data, n, range.min_member, range.min_length)
+    cdef const char *member = leaf_member(leaf, place, &n)
+    cdef int order = compare_bytes(member, n, range.min_member, range.min_length)
     return order < 0 or (order == 0 and range.min_exclusive)
 
 
-cdef bint zset_is_above(const ZsetRange *range, const Node *node) noexcept nogil:
-    cdef const char *data
-    cdef size_t n
-    cdef int order
+cdef bint zset_is_above(const ZsetRange *range, const Leaf *leaf, uint32_t place) noexcept nogil:
+    cdef size_t n = 0
     if range.by == BY_SCORE:
         if range.max_exclusive:
-            return node.score >= range.max_score
-        return node.score > range.max_score
+            return leaf_score(leaf, place) >= range.max_score
+        return leaf_score(leaf, place) > range.max_score
     if range.max_infinite:
         return range.max_infinite < 0
-    data = node_member(node, &n)
-    order = compare_bytes(data, n, range.max_member, range.max_length)
+    cdef const char *member = leaf_member(leaf, place, &n)
+    cdef int order = compare_bytes(member, n, range.max_member, range.max_length)
     return order > 0 or (order == 0 and range.max_exclusive)
 
 
-cdef uint32_t place_of_end(const Page *page, uint32_t low, const ZsetRange *range,
-                           bint end) noexcept nogil:
+cdef inline uint32_t place_of_end(const Zset *zset, const Page *page, const Leaf *leaf,
+                                  uint32_t low, const ZsetRange *range, bint end) noexcept nogil:
     """From `low` on, the first entry that is not below a range; for its end, that is above it."""
-    cdef uint32_t high = page.count, middle
-    cdef Node **nodes
+    cdef uint32_t middle, at, high = leaf.count if page == NULL else page.count
     if range.by == BY_SCORE:
         if end:
-            return place_of_score(page_scores(page), low, high, range.max_score,
-                                  not range.max_exclusive)
-        return place_of_score(page_scores(page), low, high, range.min_score,
-                              range.min_exclusive)
-    nodes = page_nodes(page)
+            return place_of_score(page, leaf, low, range.max_score, not range.max_exclusive)
+        return place_of_score(page, leaf, low, range.min_score, range.min_exclusive)
     while low < high:
-        middle = (low + high) >> 1
-        if not zset_is_above(range, nodes[middle]) if end else zset_is_below(range, nodes[middle]):
+        at = middle = (low + high) >> 1
+        if page != NULL:
+            leaf, at = zset.leaves[page_leaves(page)[middle]], 0
+        if not zset_is_above(range, leaf, at) if end else zset_is_below(range, leaf, at):
             low = middle + 1
         else:
             high = middle
     return low
 
 
-cdef inline uint64_t find_end(const Zset *zset, const ZsetRange *range, bint end,
-                              ZsetCursor *cursor) noexcept nogil:
-    """The rank and place of the first node that is not below a range or, for its end, above it.
+cdef void find_end(const Zset *zset, const ZsetRange *range, bint end, Path *path) noexcept nogil:
+    """Find the first member that is not below a range or, for its end, that is above it.
 
     The place may be after the last of a leaf.
     """
     cdef Page *page = zset.root
-    cdef uint32_t level = zset.height, place
-    cdef uint64_t rank = 0
+    cdef uint32_t level = zset.height
+    path.leaf = zset.first
     while level:
-        place = place_of_end(page, 1, range, end) - 1
-        rank += nodes_before(page, place)
-        page = page_children(page)[place]
-        prefetch_scores(page)
+        page = descend(path, page, level, place_of_end(zset, page, NULL, 1, range, end) - 1)
         level -= 1
-    cursor.leaf = page
-    cursor.index = place_of_end(page, 0, range, end)
-    return rank + cursor.index
+        prefetch_lines(<void *>page if level else <void *>zset.leaves[path.leaf])
+    path.places[0] = place_of_end(zset, NULL, zset.leaves[path.leaf], 0, range, end)
 
 
-cdef Node *zset_find(const Zset *zset, uint64_t hash, const char *member,
-                     size_t n) noexcept nogil:
-    return <Node *>dict_find_node(zset.members, hash, member, n)
+cdef uint64_t rank_of_end(const Zset *zset, const ZsetRange *range, bint end) noexcept nogil:
+    cdef Path path
+    find_end(zset, range, end, &path)
+    return rank_of(zset, &path)
 
 
-cdef uint64_t zset_rank(const Zset *zset, const Node *node) noexcept nogil:
-    cdef Key key = key_of(node, node.score)
-    cdef Page *page = zset.root
-    cdef uint32_t level = zset.height, place
-    cdef uint64_t rank = 0
-    while level:
-        place = child_place(page, &key)
-        prefetch_scores(page_children(page)[place])
-        rank += nodes_before(page, place)
-        page = page_children(page)[place]
-        level -= 1
-    return rank + leaf_place(page, &key)
+cdef uint64_t zset_rank(const Zset *zset, const ZsetCursor *cursor) noexcept nogil:
+    cdef Path path
+    find_cursor(zset, cursor, &path)
+    return rank_of(zset, &path)
 
 
 cdef bint zset_seek_rank(const Zset *zset, uint64_t rank, ZsetCursor *cursor) noexcept nogil:
     cdef Path path
-    cursor.leaf = NULL
-    cursor.index = 0
+    cursor[0] = ZsetCursor(NULL, 0, zset.leaves)
     if rank >= zset_count(zset):
         return False
-    if rank == 0:
-        return zset_seek_first(zset, cursor)
-    if rank + 1 == zset_count(zset):
-        return zset_seek_last(zset, cursor)
-    find_path_of_rank(zset, rank, &path)
-    cursor.leaf = path.pages[0]
-    cursor.index = path.places[0]
+    if rank == 0 or rank + 1 == zset_count(zset):
+        return zcursor_enter(cursor, zset.last if rank else zset.first, rank != 0)
+    find_rank(zset, rank, &path)
+    cursor.leaf, cursor.index = zset.leaves[path.leaf], path.places[0]
     return True
 
 
 cdef bint zset_seek_range(const Zset *zset, const ZsetRange *range, bint backwards,
                           ZsetCursor *cursor) noexcept nogil:
+    cdef Path path
     cdef bint found
-    find_end(zset, range, backwards, cursor)
+    find_end(zset, range, backwards, &path)
+    cursor[0] = ZsetCursor(zset.leaves[path.leaf], path.places[0], zset.leaves)
     if backwards:
-        found = zcursor_previous(cursor) and not zset_is_below(range, zcursor_node(cursor))
+        found = zcursor_previous(cursor) and not zset_is_below(range, cursor.leaf, cursor.index)
     else:
-        if cursor.index == cursor.leaf.count:
-            cursor.leaf = cursor.leaf.next
-            cursor.index = 0
-        found = cursor.leaf != NULL and not zset_is_above(range, zcursor_node(cursor))
+        found = cursor.index < cursor.leaf.count or zcursor_enter(cursor, cursor.leaf.next, False)
+        found = found and not zset_is_above(range, cursor.leaf, cursor.index)
     if not found:
         cursor.leaf = NULL
     return found
 
 
 cdef uint64_t zset_count_below(const Zset *zset, const ZsetRange *range) noexcept nogil:
-    cdef ZsetCursor cursor
-    return find_end(zset, range, False, &cursor)
+    return rank_of_end(zset, range, False)
 
 
 cdef uint64_t zset_count_range(const Zset *zset, const ZsetRange *range) noexcept nogil:
-    cdef ZsetCursor cursor
-    cdef uint64_t below = find_end(zset, range, False, &cursor)
-    cdef uint64_t end = find_end(zset, range, True, &cursor)
+    cdef uint64_t below = rank_of_end(zset, range, False), end = rank_of_end(zset, range, True)
     return end - below if end > below else 0
 
 
 # Inserting
 
-cdef inline void require_number(double score) noexcept nogil:
-    if DEBUG and score != score:
-        fatal("a score is not a number")
-
-
 cdef inline void correct_firsts(const Zset *zset, Path *path) noexcept nogil:
-    """After a change of the first entry of the path's leaf, in the pages above."""
-    cdef double score = page_scores(path.pages[0])[0]
-    cdef Node *node = page_nodes(path.pages[0])[0]
-    cdef uint32_t level = 1, place
-    while level <= zset.height:
-        place = path.places[level]
-        page_scores(path.pages[level])[place] = score
-        page_nodes(path.pages[level])[place] = node
-        if place:
+    """Update the pages above the path's leaf, after its ID or its first entry has changed."""
+    cdef double score = leaf_score(zset.leaves[path.leaf], 0)
+    cdef uint32_t level
+    for level in range(1, <uint32_t>zset.height + 1):
+        page_scores(path.pages[level])[path.places[level]] = score
+        page_leaves(path.pages[level])[path.places[level]] = path.leaf
+        if path.places[level]:
             break
-        level += 1
 
 
-cdef inline void add_to_counts(Path *path, uint32_t level, uint32_t height,
-                               int change) noexcept nogil:
-    """In the inner pages from `level` up."""
-    while level <= height:
+cdef inline void add_to_counts(const Zset *zset, Path *path, int change) noexcept nogil:
+    cdef uint32_t level
+    for level in range(1, <uint32_t>zset.height + 1):
         page_counts(path.pages[level])[path.places[level]] += <uint32_t>change
-        level += 1
 
 
-cdef void resize_root(Pool *pool, Zset *zset, uint32_t capacity) noexcept nogil:
-    """Of a tree that is one leaf."""
-    cdef Page *root = page_new(pool, zset, capacity, 0)
-    copy_entries(root, 0, zset.root, 0, zset.root.count, 0)
-    root.count = zset.root.count
-    give(pool, zset, zset.root)
-    zset.root = zset.first = zset.last = root
+cdef inline uint32_t kept_in_split(uint32_t count, Edge edge) noexcept nogil:
+    return count >> 1 if edge == MIDDLE else 1 if edge == BEFORE_ALL else count - 1
 
 
-cdef Page *split(Pool *pool, Zset *zset, Page *page, uint32_t level, uint32_t place,
-                 bint is_last) noexcept nogil:
-    """A new page after a full one, with its second half; the next entry comes to `place`, and if
-    that is one of the tree's ends, it is to have a page of its own. In its middle others would
-    follow between the two, and have one each."""
-    cdef Page *right = page_new(pool, zset, zset.capacity, level)
-    cdef bint alone = place == 0 or (is_last and place == page.count)
-    cdef uint32_t kept = place if alone else page.count >> 1
-    right.count = <uint16_t>(page.count - kept)
-    copy_entries(right, 0, page, kept, right.count, level)
-    page.count = <uint16_t>kept
-    if level == 0:
-        right.next = page.next
-        right.previous = page
-        page.next = right
-        if right.next != NULL:
-            right.next.previous = right
-        else:
-            zset.last = right
-    return right
-
-
-cdef inline Entry entry_of_page(Page *page, uint32_t level) noexcept nogil:
-    """What the page above knows of it."""
-    cdef Entry entry
-    entry.score = page_scores(page)[0]
-    entry.node = page_nodes(page)[0]
-    entry.child = page
-    entry.nodes = nodes_below(page, level)
-    return entry
-
-
-cdef void insert_at(Pool *pool, Zset *zset, Path *path, Node *node) noexcept nogil:
-    cdef uint32_t level = 0, place = path.places[0]
-    cdef Page *page = path.pages[0]
-    cdef Page *right
-    cdef Entry entry
-    cdef bint is_first = place == 0         # of all
-    cdef bint is_last = page.next == NULL   # the page is the last one
-    before_node(pool, zset, page)
-    entry.score = node.score
-    entry.node = node
-    entry.child = NULL
-    entry.nodes = 1
-    while page.count == page.capacity:
-        if page.capacity < zset.capacity:
-            resize_root(pool, zset, min_of(2 * page.capacity, zset.capacity))
-            page = path.pages[0] = zset.root
-            break
-        right = split(pool, zset, page, level, place, is_last)
-        if place > page.count or right.count == 0:
-            insert_entry(right, level, place - page.count, &entry)
-        else:
-            insert_entry(page, level, place, &entry)
-        if level == zset.height:            # a new root above the two
-            zset.root = page_new(pool, zset, zset.capacity, level + 1)
-            entry = entry_of_page(page, level)
-            insert_entry(zset.root, level + 1, 0, &entry)
-            entry = entry_of_page(right, level)
-            insert_entry(zset.root, level + 1, 1, &entry)
-            zset.height += 1
-            if unlikely(zset.height == HEIGHT_MAX):
-                fatal("a sorted set's tree is too high")
-            return
-        entry = entry_of_page(right, level)
-        level += 1
-        place = path.places[level]
-        page_counts(path.pages[level])[place] = nodes_below(page, level - 1)
-        if is_first:
-            page_scores(path.pages[level])[place] = node.score
-            page_nodes(path.pages[level])[place] = node
+cdef void add_sibling(Pool *pool, Zset *zset, Path *path, Entry left, Entry right,
+                      Edge edge) noexcept nogil:
+    """Tell the pages that the path's leaf has become two, and split those that get too large."""
+    cdef uint32_t level, kept, capacity = <uint32_t>zset.capacity + 1
+    cdef Page *page
+    cdef Page *other
+    for level in range(1, <uint32_t>zset.height + 1):
         page = path.pages[level]
-        place += 1
-    insert_entry(page, level, place, &entry)
-    add_to_counts(path, level + 1, zset.height, 1)
-    if is_first:
+        if page.count == page.capacity:     # only the root can be too small
+            zset.root = page_new(pool, min(2 * page.capacity, capacity), level)
+            copy_entries(zset.root, 0, page, 0, level)
+            pool_free(pool, page)
+            page = zset.root
+        page_counts(page)[path.places[level]] = left.count
+        insert_entry(page, level, path.places[level] + 1, right)
+        if page.count < capacity:
+            return
+        other, kept = page_new(pool, capacity, level), kept_in_split(page.count, edge)
+        copy_entries(other, 0, page, kept, level)
+        page.count = kept
+        left, right = entry_of_page(page), entry_of_page(other)
+    zset.height += 1
+    if unlikely(zset.height == HEIGHT_MAX):
+        fatal("a sorted set's tree is too high")
+    zset.root = page_new(pool, ROOT_CAPACITY_MIN, zset.height)
+    insert_entry(zset.root, zset.height, 0, left)
+    insert_entry(zset.root, zset.height, 1, right)
+
+
+cdef void split_leaf(Pool *pool, Zset *zset, Path *path) noexcept nogil:
+    """The smaller part gets the new ID, because its members must be reindexed."""
+    cdef Leaf *leaf = zset.leaves[path.leaf]
+    cdef Edge edge = MIDDLE
+    if path.places[0] == 0 and leaf.previous == 0:
+        edge = BEFORE_ALL
+    elif path.places[0] + 1 == leaf.count and leaf.next == 0:
+        edge = AFTER_ALL
+    cdef uint32_t kept = kept_in_split(leaf.count, edge)
+    cdef Leaf *left = leaf_part(pool, leaf, 0, kept)
+    cdef Leaf *right = leaf_part(pool, leaf, kept, leaf.count - kept)
+    cdef Leaf *smaller = left if left.count < right.count else right
+    smaller.id = take_id(pool, zset)
+    zset.leaves[left.id], zset.leaves[right.id] = left, right
+    link(zset, leaf.previous, left.id)
+    link(zset, left.id, right.id)
+    link(zset, right.id, leaf.next)
+    if zset_count(zset):    # a bulk load has no index yet
+        names_move_all(zset.members, smaller, leaf.id, smaller.id)
+    pool_free(pool, leaf)
+    path.leaf = left.id
+    correct_firsts(zset, path)
+    add_sibling(pool, zset, path, entry_of_leaf(left), entry_of_leaf(right), edge)
+
+
+cdef inline void insert_at(Pool *pool, Zset *zset, Path *path, const Record *record,
+                           bint more_follow) noexcept nogil:
+    """The caller must index the member, and then call `split_if_full`."""
+    if DEBUG and record.score != record.score:
+        fatal("a score is not a number")
+    before_node(pool, zset, zset.leaves[path.leaf])
+    zset.leaves[path.leaf] = leaf_insert(
+        pool, zset.leaves[path.leaf], path.places[0], record, more_follow)
+    add_to_counts(zset, path, 1)
+    if path.places[0] == 0:
         correct_firsts(zset, path)
 
 
-cdef Zset *zset_new(Pool *pool, const DictRules *rules) noexcept nogil:
-    cdef uint64_t before = pool.bytes
-    cdef Zset *zset = <Zset *>pool_alloc(pool, sizeof(Zset))
-    zset.bytes = pool.bytes - before
-    zset.capacity = PAGE_CAPACITY
-    zset.height = 0
-    zset.root = zset.first = zset.last = page_new(pool, zset, CAPACITY_MIN, 0)
-    zset.members = dict_new(pool, rules, DICT_NODES)
-    return zset
-
-
-cdef void free_page(Pool *pool, Page *page, uint32_t level) noexcept nogil:
-    """With all nodes below it; as deep as the tree is high."""
-    cdef uint32_t i
-    for i in range(page.count):
-        if level:
-            free_page(pool, page_children(page)[i], level - 1)
-        else:
-            if i + NODES_AHEAD < page.count:
-                prefetch(page_nodes(page)[i + NODES_AHEAD])
-            pool_free(pool, page_nodes(page)[i])
-    pool_free(pool, page)
-
-
-cdef void zset_free(Pool *pool, Zset *zset) noexcept nogil:
-    free_page(pool, zset.root, zset.height)
-    dict_free(pool, zset.members)
-    pool_free(pool, zset)
+cdef inline void split_if_full(Pool *pool, Zset *zset, Path *path) noexcept nogil:
+    cdef const Leaf *leaf = zset.leaves[path.leaf]
+    if unlikely(leaf.count > zset.capacity or leaf.used > LEAF_BYTES):
+        split_leaf(pool, zset, path)
 
 
 cdef void zset_append(Pool *pool, Zset *zset, double score, const char *member,
                       size_t n) noexcept nogil:
-    cdef Node *node = node_new(pool, zset, score, member, n)
-    cdef Page *leaf = zset.last
+    cdef uint64_t before = pool.bytes
+    cdef Record record
     cdef Path path
-    require_number(score)
-    find_path_of_end(zset, &path)
-    if leaf.count == leaf.capacity:
-        insert_at(pool, zset, &path, node)
-        return
-    page_scores(leaf)[leaf.count] = score
-    page_nodes(leaf)[leaf.count] = node
-    leaf.count += 1
-    add_to_counts(&path, 1, zset.height, 1)
+    record_new(pool, &record, score, 0, member, n)
+    find_outer_leaf(zset, True, &path)
+    path.places[0] = zset.leaves[path.leaf].count
+    insert_at(pool, zset, &path, &record, True)
+    split_if_full(pool, zset, &path)
+    zset.bytes += pool.bytes - before
 
 
 cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil:
-    cdef size_t i, n, count = nodes_below(zset.root, zset.height)
-    cdef uint64_t *hashes = <uint64_t *>c_malloc((count + 1) * sizeof(uint64_t))
-    cdef const char *member
-    cdef ZsetCursor cursor
-    if hashes == NULL:
-        out_of_memory(count * sizeof(uint64_t))
-    zset_seek_first(zset, &cursor)
-    for i in range(count):
-        member = node_member(zcursor_node(&cursor), &n)
-        hashes[i] = dict_hash(zset.members, member, n)
-        zcursor_next(&cursor)
-    dict_reserve_nodes(pool, zset.members, hashes, count)
-    zset_seek_first(zset, &cursor)
-    for i in range(count):
-        dict_insert_node(pool, zset.members, hashes[i], zcursor_node(&cursor))
-        zcursor_next(&cursor)
-    c_free(hashes)
+    cdef uint64_t before = pool.bytes
+    cdef Leaf *last = zset.leaves[zset.last]
+    cdef size_t count = members_before(zset.root, zset.root.count) if zset.height else last.count
+    zset.leaves[zset.last] = leaf_part(pool, last, 0, last.count)
+    pool_free(pool, last)
+    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], count)
+    zset.bytes += pool.bytes - before
 
 
-cdef Zset *zset_copy(Pool *pool, const Zset *zset) noexcept nogil:
-    cdef Zset *copy = zset_new(pool, zset.members.rules)
-    cdef ZsetCursor cursor
-    cdef Node *node
-    cdef const char *member
-    cdef size_t n
-    cdef bint more = zset_seek_first(zset, &cursor)
-    copy.capacity = zset.capacity
-    while more:
-        node = zcursor_node(&cursor)
-        member = node_member(node, &n)
-        zset_append(pool, copy, node.score, member, n)
-        more = zcursor_next(&cursor)
-    zset_index(pool, copy)
-    return copy
-
-
-cdef inline bint is_behind_all(const Zset *zset, const Key *key) noexcept nogil:
-    cdef const Page *leaf = zset.last
-    return leaf.count == 0 or (page_scores(leaf)[leaf.count - 1] <= key.score
-                               and leaf_place(leaf, key) == leaf.count)
-
-
-cdef Node *zset_insert(Pool *pool, Zset *zset, uint64_t hash, double score, const char *member,
-                       size_t n) noexcept nogil:
+cdef void zset_insert(Pool *pool, Zset *zset, uint64_t hash, double score, const char *member,
+                      size_t n) noexcept nogil:
+    cdef Key key = Key(score, member, n)
+    cdef const Leaf *last = zset.leaves[zset.last]
+    cdef Record record
     cdef Path path
-    cdef Node *node
-    cdef Key key
-    require_number(score)
     if unlikely(zset_count(zset) == <uint32_t>-1):
         fatal("a sorted set has too many members")
     before_member(pool, zset, member, n)
-    key.score = score
-    key.member = member
-    key.length = n
-    key.node = NULL
-    if is_behind_all(zset, &key):
-        find_path_of_end(zset, &path)
+    cdef uint64_t before = pool.bytes
+    if last.count and leaf_score(last, 0) < score:      # as with timestamps
+        find_outer_leaf(zset, True, &path)
     else:
-        find_path(zset, &key, &path)
-    node = node_new(pool, zset, score, member, n)
-    insert_at(pool, zset, &path, node)
-    dict_insert_node(pool, zset.members, hash, node)
-    return node
+        find_leaf(zset, &key, 0, &path)
+    record_new(pool, &record, score, name_tag(hash), member, n)
+    find_place(zset, &key, &path)
+    insert_at(pool, zset, &path, &record, False)
+    names_add(pool, zset.members, zset.leaves, hash, path.leaf)
+    split_if_full(pool, zset, &path)
+    zset.bytes += pool.bytes - before
 
 
 # Removing
 
-cdef inline bint fits_in_one(const Zset *zset, uint32_t entries) noexcept nogil:
-    return entries * 4 <= <uint32_t>zset.capacity * 3
+cdef inline bint fits_in_one(uint32_t size, uint32_t limit) noexcept nogil:
+    return size * 4 <= limit * 3
 
 
-cdef inline void unlink_leaf(Zset *zset, Page *leaf) noexcept nogil:
-    if leaf.previous != NULL:
-        leaf.previous.next = leaf.next
-    else:
-        zset.first = leaf.next
-    if leaf.next != NULL:
-        leaf.next.previous = leaf.previous
-    else:
-        zset.last = leaf.previous
-
-
-cdef bint join(Pool *pool, Zset *zset, Page *parent, uint32_t place,
-               uint32_t level) noexcept nogil:
-    """Move child `place` + 1 of a parent into child `place`, if both are small enough."""
-    cdef Page *left
-    cdef Page *right
-    if place + 1 >= parent.count:
+cdef bint join_leaves(Pool *pool, Zset *zset, Page *parent, uint32_t place) noexcept nogil:
+    """Join the leaves at `place` and after it, if they are small enough. The larger one's ID stays.
+    """
+    cdef uint32_t *counts = page_counts(parent) + place
+    if place + 1 >= parent.count or not fits_in_one(counts[0] + counts[1], zset.capacity):
         return False
-    # The parent knows how large leaves are: do not fetch one for that.
-    if level == 0 and not fits_in_one(
-            zset, page_counts(parent)[place] + page_counts(parent)[place + 1]):
+    cdef Leaf *left = zset.leaves[page_leaves(parent)[place]]
+    cdef Leaf *right = zset.leaves[left.next]
+    if not fits_in_one(<uint32_t>left.used + right.used, LEAF_BYTES):
         return False
-    left = page_children(parent)[place]
-    right = page_children(parent)[place + 1]
-    if level and not fits_in_one(zset, <uint32_t>left.count + right.count):
-        return False
-    if level == 0:
-        before_node(pool, zset, left)
-        before_node(pool, zset, right)
-    copy_entries(left, left.count, right, 0, right.count, level)
-    left.count += right.count
-    page_counts(parent)[place] += page_counts(parent)[place + 1]
-    remove_entries(parent, level + 1, place + 1, 1)
-    if level == 0:
-        unlink_leaf(zset, right)
-    give(pool, zset, right)
+    before_node(pool, zset, left)
+    before_node(pool, zset, right)
+    cdef Leaf *joined = leaf_joined(pool, left, right)
+    cdef const Leaf *smaller = left if left.count < right.count else right
+    joined.id = right.id if smaller == left else left.id
+    names_move_all(zset.members, smaller, smaller.id, joined.id)
+    release_id(zset, smaller.id)
+    zset.leaves[joined.id] = joined
+    link(zset, left.previous, joined.id)
+    link(zset, joined.id, right.next)
+    page_leaves(parent)[place], counts[0] = joined.id, joined.count
+    remove_entry(parent, 1, place + 1)
+    pool_free(pool, left)
+    pool_free(pool, right)
     return True
 
 
-cdef void remove_at(Pool *pool, Zset *zset, Path *path, uint32_t count) noexcept nogil:
-    """So many entries of the path's leaf, and the pages that are not needed without them."""
+cdef bint join_pages(Pool *pool, Zset *zset, Page *parent, uint32_t place,
+                     uint32_t level) noexcept nogil:
+    """Join the pages at `place` and after it, which are on `level`, if they are small enough."""
+    if place + 1 >= parent.count:
+        return False
+    cdef Page *left = page_children(parent)[place]
+    cdef Page *right = page_children(parent)[place + 1]
+    if not fits_in_one(left.count + right.count, zset.capacity):
+        return False
+    copy_entries(left, left.count, right, 0, level)
+    page_counts(parent)[place] += page_counts(parent)[place + 1]
+    remove_entry(parent, level + 1, place + 1)
+    pool_free(pool, right)
+    return True
+
+
+cdef void prune(Pool *pool, Zset *zset, Path *path) noexcept nogil:
+    """Free or join the path's pages, after the lowest one has lost an entry."""
     cdef uint32_t level, place
-    cdef Page *page = path.pages[0]
+    cdef Page *page
     cdef Page *parent
-    cdef bint shrunk = True                         # the page has fewer entries than before
-    cdef bint first_changed = path.places[0] == 0
-    before_node(pool, zset, page)
-    remove_entries(page, 0, path.places[0], count)
-    for level in range(zset.height):
-        page = path.pages[level]
-        parent = path.pages[level + 1]
-        place = path.places[level + 1]
+    for level in range(1, zset.height):
+        page, parent, place = path.pages[level], path.pages[level + 1], path.places[level + 1]
         if page.count == 0:
-            if level == 0:
-                unlink_leaf(zset, page)
-            give(pool, zset, page)
-            remove_entries(parent, level + 1, place, 1)
-        else:
-            page_counts(parent)[place] -= count
-            if first_changed:
-                page_scores(parent)[place] = page_scores(page)[0]
-                page_nodes(parent)[place] = page_nodes(page)[0]
-            if shrunk:
-                shrunk = <uint32_t>page.count * 2 <= zset.capacity and (
-                    join(pool, zset, parent, place, level)
-                    or (place > 0 and join(pool, zset, parent, place - 1, level)))
-        first_changed = first_changed and place == 0
+            pool_free(pool, page)
+            remove_entry(parent, level + 1, place)
+            continue
+        page_scores(parent)[place] = page_scores(page)[0]
+        page_leaves(parent)[place] = page_leaves(page)[0]
+        if page.count * 2 <= zset.capacity and not join_pages(pool, zset, parent, place, level):
+            if place:
+                join_pages(pool, zset, parent, place - 1, level)
     while zset.height and zset.root.count == 1:
         page = zset.root
-        zset.root = page_children(page)[0]
+        zset.root = page_children(page)[0] if zset.height > 1 else NULL
         zset.height -= 1
-        give(pool, zset, page)
-    if zset.height == 0 and zset.root.capacity > CAPACITY_MIN and (
-            zset.root.count * 4 <= zset.root.capacity):
-        resize_root(pool, zset, max_of(CAPACITY_MIN, zset.root.capacity // 2))
+        pool_free(pool, page)
 
 
-cdef void forget_node(Pool *pool, Zset *zset, Node *node) noexcept nogil:
-    """Free a node, whose entry is to be removed, too."""
-    cdef size_t n
-    cdef const char *member = node_member(node, &n)
-    dict_remove_node(pool, zset.members, dict_hash(zset.members, member, n), node)
-    give(pool, zset, node)
+cdef bint remove_at(Pool *pool, Zset *zset, Path *path, uint32_t count) noexcept nogil:
+    """Remove entries of the path's leaf, which the caller has announced with `before_node`.
 
-
-cdef inline void require_entry(const Path *path, const Node *node) noexcept nogil:
-    if DEBUG and (path.places[0] >= path.pages[0].count
-                  or page_nodes(path.pages[0])[path.places[0]] != node):
-        fatal("a path does not lead to its node")
-
-
-cdef void zset_remove(Pool *pool, Zset *zset, Node *node) noexcept nogil:
-    cdef Path path
-    cdef Key key = key_of(node, node.score)
-    before_member(pool, zset, key.member, key.length)
-    if node == page_nodes(zset.first)[0]:       # it is popped, then
-        find_path_of_first(zset, &path)
+    Returns whether a leaf has gone, which invalidates all paths.
+    """
+    cdef Leaf *leaf = leaf_remove(pool, zset.leaves[path.leaf], path.places[0], count)
+    zset.leaves[path.leaf] = leaf
+    if zset.height == 0:
+        return False
+    add_to_counts(zset, path, -<int>count)
+    cdef uint32_t place = path.places[1]
+    if leaf.count == 0:
+        link(zset, leaf.previous, leaf.next)
+        release_id(zset, leaf.id)
+        pool_free(pool, leaf)
+        remove_entry(path.pages[1], 1, place)
     else:
-        find_path(zset, &key, &path)
-    require_entry(&path, node)
-    remove_at(pool, zset, &path, 1)
-    forget_node(pool, zset, node)
+        if path.places[0] == 0:
+            correct_firsts(zset, path)
+        if leaf.count * 2 > zset.capacity or leaf.used * 2 > LEAF_BYTES or not (
+                join_leaves(pool, zset, path.pages[1], place)
+                or (place and join_leaves(pool, zset, path.pages[1], place - 1))):
+            return False
+    prune(pool, zset, path)
+    return True
+
+
+cdef void delete_at(Pool *pool, Zset *zset, Path *path, uint32_t count) noexcept nogil:
+    cdef const Leaf *leaf = zset.leaves[path.leaf]
+    before_node(pool, zset, leaf)
+    cdef uint64_t before = pool.bytes
+    names_remove(pool, zset.members, leaf, path.places[0], count)
+    leaf_free_far(pool, leaf, path.places[0], count)
+    if remove_at(pool, zset, path, count) and zset.ids // IDS_PER_LEAF_MAX > zset.leaf_count:
+        renumber(pool, zset)
+    zset.bytes += pool.bytes - before
+
+
+cdef void zset_remove(Pool *pool, Zset *zset, const ZsetCursor *cursor) noexcept nogil:
+    cdef size_t n = 0
+    cdef const char *member = zcursor_member(cursor, &n)
+    cdef Path path
+    before_member(pool, zset, member, n)
+    find_cursor(zset, cursor, &path)
+    delete_at(pool, zset, &path, 1)
 
 
 cdef uint64_t zset_remove_range(Pool *pool, Zset *zset, const ZsetRange *range) noexcept nogil:
-    cdef ZsetCursor cursor
-    cdef uint64_t below = find_end(zset, range, False, &cursor)
-    cdef uint64_t end = find_end(zset, range, True, &cursor)
+    cdef uint64_t below = rank_of_end(zset, range, False), end = rank_of_end(zset, range, True)
     return zset_remove_ranks(pool, zset, below, end - 1) if end > below else 0
 
 
 cdef uint64_t zset_remove_ranks(Pool *pool, Zset *zset, uint64_t first,
                                 uint64_t last) noexcept nogil:
     cdef Path path
-    cdef Node **nodes
-    cdef uint64_t left
-    cdef uint32_t i, count
+    cdef uint32_t count
     if first >= zset_count(zset) or first > last:
         return 0
-    if last >= zset_count(zset):
-        last = zset_count(zset) - 1
-    left = last - first + 1
+    last = min(last, zset_count(zset) - 1)
+    cdef uint64_t left = last - first + 1
     before_range(pool, zset, EDIT_RANKS, first, left)
     while left:
-        find_path_of_rank(zset, first, &path)
-        count = path.pages[0].count - path.places[0]
-        if count > left:
-            count = <uint32_t>left
-        before_node(pool, zset, path.pages[0])      # whose members go before their entries
-        nodes = page_nodes(path.pages[0]) + path.places[0]
-        for i in range(count):
-            if i + NODES_AHEAD < count:
-                prefetch(nodes[i + NODES_AHEAD])
-            forget_node(pool, zset, nodes[i])
-        remove_at(pool, zset, &path, count)
+        find_rank(zset, first, &path)
+        count = <uint32_t>min(left, <uint64_t>(zset.leaves[path.leaf].count - path.places[0]))
+        delete_at(pool, zset, &path, count)
         left -= count
     return last - first + 1
 
 
-# Updating
-
-cdef inline void move_in_leaf(Zset *zset, Path *path, uint32_t target, double score,
-                              Node *node) noexcept nogil:
-    """Give the path's entry another score and place, as counted with the entry still there."""
-    cdef Page *leaf = path.pages[0]
-    cdef double *scores = page_scores(leaf)
-    cdef Node **nodes = page_nodes(leaf)
-    cdef uint32_t source = path.places[0]
-    if target > source:
-        target -= 1
-        memmove(scores + source, scores + source + 1, (target - source) * sizeof(double))
-        memmove(nodes + source, nodes + source + 1, (target - source) * sizeof(Node *))
-    else:
-        memmove(scores + target + 1, scores + target, (source - target) * sizeof(double))
-        memmove(nodes + target + 1, nodes + target, (source - target) * sizeof(Node *))
-    scores[target] = score
-    nodes[target] = node
-    if source == 0 or target == 0:
-        correct_firsts(zset, path)
-
-
-cdef inline bint would_join(const Zset *zset, const Path *path) noexcept nogil:
-    """Whether the path's leaf would be joined or freed with one entry less; it is not the root."""
-    cdef uint32_t rest = <uint32_t>path.pages[0].count - 1
-    cdef uint32_t place = path.places[1]
-    cdef const uint32_t *counts = page_counts(path.pages[1])
-    if likely(rest * 2 > zset.capacity):
-        return False
-    return (rest == 0
-            or (place + 1 < path.pages[1].count and fits_in_one(zset, rest + counts[place + 1]))
-            or (place > 0 and fits_in_one(zset, rest + counts[place - 1])))
-
-
-cdef void zset_update(Pool *pool, Zset *zset, Node *node, double score) noexcept nogil:
-    cdef Path path, target
-    cdef Key key = key_of(node, node.score)
-    cdef Key moved = key
-    cdef Entry entry
-    require_number(score)
+cdef void zset_update(Pool *pool, Zset *zset, uint64_t hash, const ZsetCursor *cursor,
+                      double score) noexcept nogil:
+    cdef uint32_t old_id = cursor.leaf.id
+    cdef Path source, target
+    cdef Record record
+    cdef Key key
+    record_take(&record, cursor.leaf, cursor.index)
+    key.member = stored_member(record.data, record.size, &key.length)
+    key.score = record.score = score
     before_member(pool, zset, key.member, key.length)
-    if score == node.score:
-        if unlikely(pool.node_hook != NULL):
-            find_path(zset, &key, &path)
-            before_node(pool, zset, path.pages[0])
-        node.score = score          # 0 and -0 are equal
-        return
-    moved.score = score
-    moved.node = NULL
-    find_paths(zset, &key, &moved, &path, &target)
-    require_entry(&path, node)
-    before_node(pool, zset, path.pages[0])
-    before_node(pool, zset, target.pages[0])
-    node.score = score
-    if path.pages[0] == target.pages[0]:
-        move_in_leaf(zset, &path, target.places[0], score, node)
-    elif target.pages[0].count == zset.capacity or would_join(zset, &path):
-        remove_at(pool, zset, &path, 1)
-        find_path(zset, &moved, &path)
-        insert_at(pool, zset, &path, node)
-    else:
-        # Pages stay as they are, and with them both paths.
-        remove_entries(path.pages[0], 0, path.places[0], 1)
-        add_to_counts(&path, 1, zset.height, -1)
-        if path.places[0] == 0:
-            correct_firsts(zset, &path)
-        entry.score = score
-        entry.node = node
-        insert_entry(target.pages[0], 0, target.places[0], &entry)
-        add_to_counts(&target, 1, zset.height, 1)
-        if target.places[0] == 0:
-            correct_firsts(zset, &target)
+    before_node(pool, zset, cursor.leaf)
+    cdef uint64_t before = pool.bytes
+    find_leaf(zset, &key, 0, &target)       # first, so that the leaf is fetched meanwhile
+    find_cursor(zset, cursor, &source)
+    if remove_at(pool, zset, &source, 1):
+        find_leaf(zset, &key, 0, &target)
+    find_place(zset, &key, &target)
+    insert_at(pool, zset, &target, &record, False)
+    if target.leaf != old_id:
+        names_move(zset.members, hash, old_id, target.leaf)
+    split_if_full(pool, zset, &target)
+    zset.bytes += pool.bytes - before
 
 
-# Checks and tests
+# Whole sets
+
+cdef Zset *zset_new(Pool *pool, const DictRules *rules) noexcept nogil:
+    cdef uint64_t before = pool.bytes
+    cdef Zset *zset = <Zset *>pool_alloc(pool, sizeof(Zset))
+    zset.root, zset.height, zset.capacity = NULL, 0, PAGE_CAPACITY
+    zset.leaves = <Leaf **>pool_alloc(pool, IDS_MIN * sizeof(Leaf *))
+    resize_table(pool, zset, 2, IDS_MIN)
+    zset.leaves[0], zset.leaves[1] = NULL, leaf_empty(pool)
+    zset.leaves[1].id = zset.first = zset.last = zset.leaf_count = 1
+    zset.members = dict_new(pool, rules, DICT_REFERENCES)
+    zset.bytes = pool.bytes - before
+    return zset
+
+
+cdef void free_page(Pool *pool, Page *page, uint32_t level) noexcept nogil:
+    cdef uint32_t i
+    for i in range(page.count if level > 1 else 0):
+        free_page(pool, page_children(page)[i], level - 1)
+    pool_free(pool, page)
+
+
+cdef void zset_free(Pool *pool, Zset *zset) noexcept nogil:
+    cdef uint32_t id
+    cdef Leaf *leaf
+    for id in range(zset.ids):
+        leaf = leaf_with_id(zset, id)
+        if leaf != NULL:
+            leaf_free_far(pool, leaf, 0, leaf.count)
+            pool_free(pool, leaf)
+    free_page(pool, zset.root, zset.height)
+    dict_free(pool, zset.members)
+    pool_free(pool, zset.leaves)
+    pool_free(pool, zset)
+
+
+cdef inline void *duplicate(Pool *pool, const void *block, size_t size) noexcept nogil:
+    return memcpy(pool_alloc(pool, size), block, size)
+
+
+cdef Page *copy_page(Pool *pool, const Page *page, uint32_t level) noexcept nogil:
+    cdef Page *copy = <Page *>duplicate(pool, page, page_bytes(page.capacity, level))
+    cdef uint32_t i
+    for i in range(page.count if level > 1 else 0):
+        page_children(copy)[i] = copy_page(pool, page_children(page)[i], level - 1)
+    return copy
+
+
+cdef Zset *zset_copy(Pool *pool, const Zset *zset) noexcept nogil:
+    cdef uint64_t before = pool.bytes
+    cdef Zset *copy = <Zset *>duplicate(pool, zset, sizeof(Zset))
+    cdef uint32_t id
+    copy.leaves = <Leaf **>duplicate(pool, zset.leaves, zset.ids * sizeof(Leaf *))
+    for id in range(zset.ids):
+        if leaf_with_id(zset, id) != NULL:
+            copy.leaves[id] = leaf_copy(pool, zset.leaves[id])
+    if zset.height:
+        copy.root = copy_page(pool, zset.root, zset.height)
+    copy.members = dict_copy(pool, zset.members)
+    copy.bytes = pool.bytes - before
+    return copy
+
+
+cdef Leaf **list_leaves(const Zset *zset, const Page *page, uint32_t level,
+                        Leaf **leaves) noexcept nogil:
+    cdef uint32_t i = page.count
+    while i:
+        i -= 1
+        if level > 1:
+            leaves = list_leaves(zset, page_children(page)[i], level - 1, leaves)
+        else:
+            leaves[0] = zset.leaves[page_leaves(page)[i]]
+            leaves += 1
+    return leaves
+
+
+cdef void zset_leaves(const Zset *zset, Leaf **leaves) noexcept nogil:
+    leaves[0] = zset.leaves[zset.first]
+    if zset.height:
+        list_leaves(zset, zset.root, zset.height, leaves)
+
+
+cdef void relocate_pages(Pool *pool, Zset *zset, const Leaf *leaf, DictMove move,
+                         void *context) noexcept:
+    """Move the pages that begin with this leaf."""
+    cdef ZsetCursor cursor = ZsetCursor(<Leaf *>leaf, 0, zset.leaves)
+    cdef uint32_t level = 1
+    cdef Page **place
+    cdef Path path
+    find_cursor(zset, &cursor, &path)
+    while level <= zset.height and path.places[level] == 0:
+        place = &zset.root
+        if level < zset.height:
+            place = page_children(path.pages[level + 1]) + path.places[level + 1]
+        place[0] = <Page *>move(context, pool, place[0], page_bytes(place[0].capacity, level))
+        level += 1
+
+
+cdef uint32_t zset_relocate(Pool *pool, Zset **address, uint32_t step, DictMove move,
+                            void *context) noexcept:
+    cdef uint64_t before = pool.bytes
+    cdef Zset *zset = address[0]
+    cdef uint32_t id, first = step * RELOCATED_AT_ONCE, end = first + RELOCATED_AT_ONCE
+    if step == 0:
+        zset = address[0] = <Zset *>move(context, pool, zset, sizeof(Zset))
+        zset.leaves = <Leaf **>move(context, pool, zset.leaves, zset.ids * sizeof(Leaf *))
+    for id in range(first, end):
+        if leaf_with_id(zset, id) != NULL:
+            zset.leaves[id] = leaf_relocate(pool, zset.leaves[id], move, context)
+            relocate_pages(pool, zset, zset.leaves[id], move, context)
+    zset.members = dict_relocate(pool, zset.members, first, end, move, context)
+    zset.bytes += pool.bytes - before
+    return step + 1 if end < max(zset.ids, zset.members.buckets) else 0
+
+
+# Checks
 
 cdef int require(bint holds, str what) except -1:
     if not holds:
@@ -903,95 +862,80 @@ cdef int require(bint holds, str what) except -1:
 
 
 cdef struct Checked:
-    Page *leaf                  # the last one; NULL: none yet
-    Node *node
+    uint32_t leaf               # the last one, or 0
+    uint32_t leaf_count
+    Key key                     # of the last member
     uint64_t count
     uint64_t bytes
 
 
-cdef int check_node(const Zset *zset, Node *node, double score, Checked *checked) except -1:
-    """The next one in order, and the score of its entry."""
-    cdef const char *before
-    cdef size_t n_before, n
-    cdef const char *member = node_member(node, &n)
-    require(node.score == node.score, "a score is not a number")
-    require(node.score == score, "an entry has another score than its node")
-    require(member + n <= <char *>node + malloc_usable_size(node), "a node exceeds its allocation")
-    require((node.length == LENGTH_LONG) == (n >= LENGTH_LONG), "a length is written wrongly")
-    if checked.node != NULL:
-        before = node_member(checked.node, &n_before)
-        require(checked.node.score < score or (
-            checked.node.score == score and compare_bytes(before, n_before, member, n) < 0),
+cdef int check_leaf(const Zset *zset, uint32_t id, Checked *checked) except -1:
+    cdef ZsetCursor cursor = ZsetCursor(leaf_with_id(zset, id), 0, zset.leaves)
+    cdef const Leaf *leaf = cursor.leaf
+    cdef double score
+    require(leaf != NULL and leaf.id == id, "a leaf has the wrong ID")
+    checked.bytes += leaf_check(leaf)
+    require(leaf.count <= zset.capacity and (leaf.count or zset.height == 0),
+            "a leaf is empty or too large")
+    require(leaf.previous == checked.leaf, "a link back is wrong")
+    require((zset.leaves[checked.leaf].next if checked.leaf else zset.first) == id,
+            "a link is wrong")
+    while cursor.index < leaf.count:
+        score = zcursor_score(&cursor)
+        require(score == score, "a score is not a number")
+        require(checked.count == 0 or checked.key.score < score or (
+            checked.key.score == score and is_after(leaf, cursor.index, &checked.key)),
             "the order is wrong")
-    require(zset_find(zset, dict_hash(zset.members, member, n), member, n) == node,
-            "a node is not among the members")
-    require(zset_rank(zset, node) == checked.count, "a rank is wrong")
-    checked.node = node
-    checked.count += 1
-    checked.bytes += malloc_usable_size(node)
+        checked.key.score, checked.key.member = score, zcursor_member(&cursor, &checked.key.length)
+        require(zset_rank(zset, &cursor) == checked.count, "a rank is wrong")
+        checked.count += 1
+        cursor.index += 1
+    checked.leaf = id
+    checked.leaf_count += 1
     return 0
 
 
-cdef int check_page(const Zset *zset, Page *page, uint32_t level, Checked *checked) except -1:
-    cdef uint32_t i
-    cdef Page *child
+cdef int check_page(const Zset *zset, const Page *page, uint32_t level,
+                    Checked *checked) except -1:
+    cdef uint32_t i, id
     cdef uint64_t before
-    require(page.count <= page.capacity, "a page has too many entries")
-    require(page.count >= 1 or (level == 0 and page == zset.root), "an empty page")
-    require(page.capacity == zset.capacity or zset.height == 0, "a page is too small")
+    require((2 if page == zset.root else 1) <= page.count <= min(page.capacity, zset.capacity),
+            "a page has too few or too many entries")
+    require(page.capacity == <uint32_t>zset.capacity + 1 or page == zset.root,
+            "a page is too small")
     require(page_bytes(page.capacity, level) <= malloc_usable_size(page),
             "a page exceeds its allocation")
     checked.bytes += malloc_usable_size(page)
-    if level == 0:
-        require(page.previous == checked.leaf, "a link back is wrong")
-        require((zset.first if checked.leaf == NULL else checked.leaf.next) == page,
-                "a link is wrong")
-        checked.leaf = page
     for i in range(page.count):
-        if level == 0:
-            check_node(zset, page_nodes(page)[i], page_scores(page)[i], checked)
-            continue
-        child = page_children(page)[i]
-        require(page_nodes(page)[i] == page_nodes(child)[0]
-                and page_scores(page)[i] == page_scores(child)[0],
+        id, before = page_leaves(page)[i], checked.count
+        require(leaf_with_id(zset, id) != NULL and zset.leaves[id].previous == checked.leaf
+                and leaf_score(zset.leaves[id], 0) == page_scores(page)[i],
                 "an entry is not the first of its child")
-        before = checked.count
-        check_page(zset, child, level - 1, checked)
+        if level > 1:
+            check_page(zset, page_children(page)[i], level - 1, checked)
+        else:
+            check_leaf(zset, id, checked)
         require(checked.count - before == page_counts(page)[i], "a count is wrong")
     return 0
 
 
-cdef uint32_t leaves_below(const Page *page, uint32_t level, Page **leaves) noexcept nogil:
-    cdef uint32_t i = page.count, count = 0
-    if level == 1 and leaves == NULL:
-        return page.count
-    while i:
-        i -= 1
-        if level > 1:
-            count += leaves_below(
-                page_children(page)[i], level - 1, leaves + count if leaves != NULL else NULL)
-        else:
-            leaves[count] = page_children(page)[i]
-            count += 1
-    return count
-
-
-cdef uint32_t zset_leaves(const Zset *zset, Page **leaves) noexcept nogil:
-    if zset.height:
-        return leaves_below(zset.root, zset.height, leaves)
-    if leaves != NULL:
-        leaves[0] = zset.root
-    return 1
-
-
 cdef int zset_check(const Zset *zset) except -1:
-    cdef Checked checked
-    memset(&checked, 0, sizeof(checked))
-    checked.bytes = malloc_usable_size(zset)
-    dict_check(zset.members)
-    check_page(zset, zset.root, zset.height, &checked)
-    require(zset.last == checked.leaf and checked.leaf.next == NULL, "the last leaf is another one")
-    require(zset.height == 0 or zset.root.count > 1, "a root that is not needed")
-    require(checked.count == zset_count(zset), "there are more members than nodes")
+    cdef Checked checked = Checked(0, 0, Key(0, NULL, 0), 0, zset.members.bytes)
+    cdef uint32_t unused = 0, id = zset.unused_id
+    checked.bytes += malloc_usable_size(zset) + malloc_usable_size(zset.leaves)
+    require((zset.root == NULL) == (zset.height == 0), "the root does not fit the height")
+    if zset.height:
+        check_page(zset, zset.root, zset.height, &checked)
+    else:
+        check_leaf(zset, zset.first, &checked)
+    require(zset.last == checked.leaf and zset.leaves[zset.last].next == 0,
+            "the last leaf is another one")
+    while id and unused < zset.ids:
+        require(id < zset.ids and leaf_with_id(zset, id) == NULL, "an unused ID is in use")
+        id, unused = <uint32_t>(<size_t>zset.leaves[id] >> 1), unused + 1
+    require(zset.leaves[0] == NULL and checked.leaf_count == zset.leaf_count
+            and 1 + zset.leaf_count + unused == zset.ids, "the IDs are counted wrongly")
+    names_check(zset.members, zset.leaves, zset.ids)
+    require(checked.count == zset_count(zset), "the index and the tree differ in size")
     require(checked.bytes == zset.bytes, "the bytes are counted wrongly")
     return 0

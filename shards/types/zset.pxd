@@ -24,7 +24,7 @@ from shards.memory.allocation cimport Pool
 from shards.types.dict cimport DictRules
 from shards.types.kinds cimport EntryEncoding, TypeHooks
 from shards.types.listpack cimport Listpack
-from shards.types.scoretree cimport Node, ZsetCursor, ZsetRange
+from shards.types.scoretree cimport ZsetCursor, ZsetRange
 
 
 cdef struct SortedSet:
@@ -36,8 +36,7 @@ cdef struct SortedSet:
     void *value                 # a Listpack or a Zset
 
 cdef struct SortedCursor:       # at one member
-    Node *node                  # in a tree
-    ZsetCursor at               # where that is; not known of a random one, which cannot step
+    ZsetCursor at               # in a tree
     uint8_t *p                  # in a listpack, at the member
     Listpack *pack              # NULL: a tree
 
@@ -96,5 +95,5 @@ cdef bint sorted_goes_on(const ZsetRange *range, const SortedCursor *cursor,
                          bint backwards) noexcept nogil
 cdef void sorted_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil    # O(1)
 cdef uint64_t sorted_count_range(const SortedSet *set, const ZsetRange *range) noexcept nogil
-# A member of a set that is not empty, each as likely as any other; expected O(1) in a tree.
+# A member of a set that is not empty, each as likely as any other.
 cdef void sorted_random(const SortedSet *set, uint64_t random, SortedCursor *cursor) noexcept nogil

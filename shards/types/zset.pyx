@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from protocol.native cimport compare_bytes, likely
 from protocol.numbers cimport format_double, parse_double
 from shards.memory.allocation cimport Pool
-from shards.types.dict cimport DictItem, dict_hash, dict_random
+from shards.types.dict cimport dict_hash
 from shards.types.kinds cimport (
     ENCODING_LISTPACK,
     ENCODING_SKIPLIST,
@@ -38,13 +38,13 @@ from shards.types.listpack cimport (
 )
 from shards.types.scoretree cimport (
     BY_SCORE,
-    Node,
     Zset,
+    ZsetCursor,
     ZsetRange,
-    node_member,
+    zcursor_member,
     zcursor_next,
-    zcursor_node,
     zcursor_previous,
+    zcursor_score,
     zset_append,
     zset_copy,
     zset_count,
@@ -203,9 +203,9 @@ cdef void unpack(SortedSet *set) noexcept nogil:
     while p != NULL:
         behind = listpack_skip(p)
         member = listpack_text(p, scratch, &n)
-        zset_insert(set.pool, zset, dict_hash(zset.members, member, n), packed_score(behind),
-                    member, n)
+        zset_append(set.pool, zset, packed_score(behind), member, n)
         p = listpack_next(behind)
+    zset_index(set.pool, zset)
     listpack_free(set.pool, pack)
     set.value = zset
     set.encoding = ENCODING_SKIPLIST
@@ -332,7 +332,7 @@ cdef Added sorted_add(SortedSet *set, int flags, double score, const char *membe
                       size_t n, double *result) noexcept nogil:
     cdef Listpack *pack
     cdef Zset *zset
-    cdef Node *node
+    cdef ZsetCursor at
     cdef uint8_t *p
     cdef uint64_t hash
     cdef Added outcome
@@ -355,11 +355,10 @@ cdef Added sorted_add(SortedSet *set, int flags, double score, const char *membe
         unpack(set)
     zset = <Zset *>set.value
     hash = dict_hash(zset.members, member, n)
-    node = zset_find(zset, hash, member, n)
-    if node != NULL:
-        outcome = revised(flags, node.score, &score)
+    if zset_find(zset, hash, member, n, &at):
+        outcome = revised(flags, zcursor_score(&at), &score)
         if outcome == ADD_UPDATED:
-            zset_update(set.pool, zset, node, score)
+            zset_update(set.pool, zset, hash, &at, score)
         result[0] = score
         return outcome
     if flags & ADD_XX:
@@ -388,7 +387,7 @@ cdef void sorted_finish(SortedSet *set) noexcept nogil:
 
 cdef bint sorted_remove(SortedSet *set, const char *member, size_t n) noexcept nogil:
     cdef Zset *zset
-    cdef Node *node
+    cdef ZsetCursor at
     cdef uint8_t *p
     if set.encoding == ENCODING_LISTPACK:
         p = find_packed(<Listpack *>set.value, member, n)
@@ -397,10 +396,9 @@ cdef bint sorted_remove(SortedSet *set, const char *member, size_t n) noexcept n
         set.value = listpack_delete(set.pool, <Listpack *>set.value, &p, 2)
         return True
     zset = <Zset *>set.value
-    node = zset_find(zset, dict_hash(zset.members, member, n), member, n)
-    if node == NULL:
+    if not zset_find(zset, dict_hash(zset.members, member, n), member, n, &at):
         return False
-    zset_remove(set.pool, zset, node)
+    zset_remove(set.pool, zset, &at)
     return True
 
 
@@ -410,7 +408,7 @@ cdef void sorted_remove_at(SortedSet *set, const SortedCursor *cursor) noexcept 
         p = cursor.p
         set.value = listpack_delete(set.pool, <Listpack *>set.value, &p, 2)
     else:
-        zset_remove(set.pool, <Zset *>set.value, cursor.node)
+        zset_remove(set.pool, <Zset *>set.value, &cursor.at)
 
 
 cdef uint64_t sorted_remove_range(SortedSet *set, const ZsetRange *range) noexcept nogil:
@@ -447,7 +445,7 @@ cdef uint64_t sorted_remove_ranks(SortedSet *set, uint64_t first, uint64_t last)
 cdef bint sorted_find(const SortedSet *set, const char *member, size_t n, double *score,
                       uint64_t *rank) noexcept nogil:
     cdef Zset *zset
-    cdef Node *node
+    cdef ZsetCursor at
     cdef uint8_t *p
     cdef uint8_t *before
     if set.encoding == ENCODING_LISTPACK:
@@ -463,19 +461,17 @@ cdef bint sorted_find(const SortedSet *set, const char *member, size_t n, double
                 rank[0] += 1
         return True
     zset = <Zset *>set.value
-    node = zset_find(zset, dict_hash(zset.members, member, n), member, n)
-    if node == NULL:
+    if not zset_find(zset, dict_hash(zset.members, member, n), member, n, &at):
         return False
-    score[0] = node.score
+    score[0] = zcursor_score(&at)
     if rank != NULL:
-        rank[0] = zset_rank(zset, node)
+        rank[0] = zset_rank(zset, &at)
     return True
 
 
-cdef inline bint at_node(SortedCursor *cursor, bint found) noexcept nogil:
+cdef inline bint in_tree(SortedCursor *cursor, bint found) noexcept nogil:
     """After a change of `cursor.at`."""
     cursor.pack = NULL
-    cursor.node = zcursor_node(&cursor.at) if found else NULL
     return found
 
 
@@ -490,7 +486,7 @@ cdef bint sorted_seek_rank(const SortedSet *set, uint64_t rank,
     if set.encoding == ENCODING_LISTPACK:
         return at_packed(cursor, set.value,
                          listpack_seek(<Listpack *>set.value, <int64_t>rank * 2))
-    return at_node(cursor, zset_seek_rank(<Zset *>set.value, rank, &cursor.at))
+    return in_tree(cursor, zset_seek_rank(<Zset *>set.value, rank, &cursor.at))
 
 
 cdef bint sorted_seek_range(const SortedSet *set, const ZsetRange *range, bint backwards,
@@ -512,17 +508,17 @@ cdef bint sorted_seek_range(const SortedSet *set, const ZsetRange *range, bint b
     zset = <Zset *>set.value
     found = zset_seek_range(zset, range, backwards, &cursor.at)
     if found and offset:
-        rank = zset_rank(zset, zcursor_node(&cursor.at))
+        rank = zset_rank(zset, &cursor.at)
         found = not backwards or rank >= offset
         if found:
             rank = rank - offset if backwards else rank + offset
             found = zset_seek_rank(zset, rank, &cursor.at)
-    return at_node(cursor, found)
+    return in_tree(cursor, found)
 
 
 cdef bint sorted_step(SortedCursor *cursor, bint backwards) noexcept nogil:
     if cursor.pack == NULL:
-        return at_node(cursor, zcursor_previous(&cursor.at) if backwards
+        return in_tree(cursor, zcursor_previous(&cursor.at) if backwards
                        else zcursor_next(&cursor.at))
     if backwards:
         cursor.p = listpack_previous(cursor.pack, cursor.p)
@@ -536,8 +532,8 @@ cdef bint sorted_step(SortedCursor *cursor, bint backwards) noexcept nogil:
 cdef bint sorted_goes_on(const ZsetRange *range, const SortedCursor *cursor,
                          bint backwards) noexcept nogil:
     if cursor.pack == NULL:
-        return not (zset_is_below(range, cursor.node) if backwards
-                    else zset_is_above(range, cursor.node))
+        return not (zset_is_below(range, cursor.at.leaf, cursor.at.index) if backwards
+                    else zset_is_above(range, cursor.at.leaf, cursor.at.index))
     return not (packed_is_below(range, cursor.p) if backwards
                 else packed_is_above(range, cursor.p))
 
@@ -545,8 +541,8 @@ cdef bint sorted_goes_on(const ZsetRange *range, const SortedCursor *cursor,
 cdef void sorted_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil:
     cdef Element element
     if cursor.pack == NULL:
-        item.member = node_member(cursor.node, &item.length)
-        item.score = cursor.node.score
+        item.member = zcursor_member(&cursor.at, &item.length)
+        item.score = zcursor_score(&cursor.at)
         return
     listpack_get(cursor.p, &element)
     item.member = element_text(&element, item.scratch, &item.length)
@@ -564,11 +560,4 @@ cdef uint64_t sorted_count_range(const SortedSet *set, const ZsetRange *range) n
 
 
 cdef void sorted_random(const SortedSet *set, uint64_t random, SortedCursor *cursor) noexcept nogil:
-    cdef DictItem item
-    if set.encoding == ENCODING_LISTPACK:
-        sorted_seek_rank(set, (random >> 16) % sorted_length(set), cursor)
-        return
-    dict_random((<Zset *>set.value).members, random, &item)
-    cursor.pack = NULL
-    cursor.node = <Node *>item.node
-    cursor.at.leaf = NULL
+    sorted_seek_rank(set, (random >> 16) % sorted_length(set), cursor)

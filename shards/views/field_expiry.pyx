@@ -20,7 +20,7 @@ from shards.lane.events cimport EVENT_DEL, EVENT_HEXPIRED
 from shards.types.field_ttls cimport count_due, earliest_field
 from shards.types.hash cimport Hash, hash_deadline, hash_delete
 from shards.types.scoretree cimport (
-    Zset, ZsetCursor, node_member, zcursor_node, zset_count, zset_seek_first,
+    Zset, ZsetCursor, zcursor_member, zcursor_score, zset_count, zset_seek_first,
 )
 from shards.views.hash_entry cimport hash_load, hash_store
 
@@ -122,9 +122,9 @@ cdef bint visit_next(Keyspace keyspace, int logical) except -1:
     if database == NULL or database.field_index == NULL:
         return False
     zset_seek_first(<Zset *>database.field_index, &cursor)
-    if zcursor_node(&cursor).score >= store.now_ms:
+    if zcursor_score(&cursor) >= store.now_ms:
         return False
-    cdef const char *member = node_member(zcursor_node(&cursor), &n)
+    cdef const char *member = zcursor_member(&cursor, &n)
     cdef bytes name = member[:n]
     cdef Key key = keyspace.key(name, logical)
     cdef Entry *entry = store_find(store, &key)

@@ -62,6 +62,11 @@ cdef class DictProbe:
         return self.dict.buckets
 
     @property
+    def largest(self):
+        """The size of a bucket that random draws reckon with."""
+        return self.dict.largest
+
+    @property
     def used_memory(self):
         """What the pool has counted, which is the dict and nothing else."""
         return self.pool.bytes

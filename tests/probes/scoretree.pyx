@@ -2,28 +2,36 @@
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
 
-from shards.memory.allocation cimport Pool
-from shards.types.dict cimport DictItem, DictRules, dict_hash, dict_random, dict_scan
+from shards.memory.allocation cimport Pool, pool_alloc, pool_free
+from shards.types.dict cimport DictRules, dict_hash
+from shards.types.scoreleaf cimport Leaf, leaf_member, leaf_score
 from shards.types.scoretree cimport (
-    BY_LEX, BY_SCORE, Node, PAGE_CAPACITY, Zset, ZsetCursor, ZsetRange, node_member, zcursor_next,
-    zcursor_node, zcursor_previous, zset_check, zset_copy, zset_count, zset_count_below,
-    zset_count_range, zset_find, zset_footprint, zset_free, zset_insert, zset_is_above,
-    zset_is_below, zset_new, zset_rank, zset_remove, zset_remove_range, zset_remove_ranks,
-    zset_rules_default, zset_seek_first, zset_seek_last, zset_seek_range, zset_seek_rank,
-    zset_update,
+    BY_LEX, BY_SCORE, PAGE_CAPACITY, Zset, ZsetCursor, ZsetRange, zcursor_next, zcursor_previous,
+    zcursor_score, zset_append, zset_check, zset_copy, zset_count, zset_count_below,
+    zset_count_range, zset_find, zset_footprint, zset_free, zset_index, zset_insert, zset_is_above,
+    zset_is_below, zset_new, zset_rank, zset_relocate, zset_remove, zset_remove_range,
+    zset_remove_ranks, zset_rules_default, zset_scan, zset_seek_first, zset_seek_last,
+    zset_seek_range, zset_seek_rank, zset_update,
 )
 
 
-cdef object pair(const Node *node):
+cdef object pair(const Leaf *leaf, uint32_t place):
     cdef size_t n
-    cdef const char *member = node_member(node, &n)
-    return PyBytes_FromStringAndSize(member, <Py_ssize_t>n), node.score
+    cdef const char *member = leaf_member(leaf, place, &n)
+    return PyBytes_FromStringAndSize(member, <Py_ssize_t>n), leaf_score(leaf, place)
 
 
-cdef void collect(void *context, const DictItem *item) noexcept with gil:
-    (<list>context).append(pair(<const Node *>item.node))
+cdef void collect(void *context, const Leaf *leaf, uint32_t place) noexcept with gil:
+    (<list>context).append(pair(leaf, place))
+
+
+cdef void *move(void *context, Pool *pool, void *block, size_t size) noexcept:
+    cdef void *copy = memcpy(pool_alloc(pool, size), block, size)
+    memset(block, 0xAA, size)
+    pool_free(pool, block)
+    return copy
 
 
 cdef int parse_lex(bytes end, int8_t *infinite, bint *exclusive, const char **member,
@@ -83,9 +91,9 @@ cdef class ZsetProbe:
     def __len__(self):
         return <Py_ssize_t>zset_count(self.zset)
 
-    cdef Node *node(self, bytes member) noexcept:
+    cdef bint find(self, bytes member, ZsetCursor *cursor) noexcept:
         return zset_find(self.zset, dict_hash(self.zset.members, member, len(member)), member,
-                         len(member))
+                         len(member), cursor)
 
     @property
     def used_memory(self):
@@ -101,31 +109,46 @@ cdef class ZsetProbe:
         """Levels of inner pages."""
         return self.zset.height
 
+    @property
+    def leaves(self):
+        return self.zset.leaf_count
+
+    def load(self, items):
+        """Fill an empty set with (member, score) pairs that are in order."""
+        cdef bytes member
+        for member, score in items:
+            zset_append(&self.pool, self.zset, score, member, len(member))
+        zset_index(&self.pool, self.zset)
+
+    def relocate(self, uint32_t step):
+        """Move some of its allocations, and return the next step or 0."""
+        return zset_relocate(&self.pool, &self.zset, step, move, NULL)
+
     def set(self, bytes member not None, double score):
         """Insert or give another score; True if it was not there."""
         cdef uint64_t hash = dict_hash(self.zset.members, member, len(member))
-        cdef Node *node = zset_find(self.zset, hash, member, len(member))
-        if node != NULL:
-            zset_update(&self.pool, self.zset, node, score)
+        cdef ZsetCursor cursor
+        if self.find(member, &cursor):
+            zset_update(&self.pool, self.zset, hash, &cursor, score)
             return False
         zset_insert(&self.pool, self.zset, hash, score, member, len(member))
         return True
 
     def remove(self, bytes member not None):
         """True if it was there."""
-        cdef Node *node = self.node(member)
-        if node == NULL:
+        cdef ZsetCursor cursor
+        if not self.find(member, &cursor):
             return False
-        zset_remove(&self.pool, self.zset, node)
+        zset_remove(&self.pool, self.zset, &cursor)
         return True
 
     def score(self, bytes member not None):
-        cdef Node *node = self.node(member)
-        return None if node == NULL else node.score
+        cdef ZsetCursor cursor
+        return zcursor_score(&cursor) if self.find(member, &cursor) else None
 
     def rank(self, bytes member not None):
-        cdef Node *node = self.node(member)
-        return None if node == NULL else zset_rank(self.zset, node)
+        cdef ZsetCursor cursor
+        return zset_rank(self.zset, &cursor) if self.find(member, &cursor) else None
 
     def items(self, uint64_t start=0, count=None, *, bint reverse=False):
         """(member, score) from a rank on; a rank from the end if it goes backwards."""
@@ -137,7 +160,7 @@ cdef class ZsetProbe:
             start = zset_count(self.zset) - 1 - start
         more = zset_seek_rank(self.zset, start, &cursor)
         while more and left:
-            found.append(pair(zcursor_node(&cursor)))
+            found.append(pair(cursor.leaf, cursor.index))
             more = zcursor_previous(&cursor) if reverse else zcursor_next(&cursor)
             left -= 1
         return found
@@ -147,15 +170,14 @@ cdef class ZsetProbe:
         cdef ZsetRange range
         cdef list found = []
         cdef ZsetCursor cursor
-        cdef Node *node
         cdef bint more
         parse_range(first, last, &range)
         more = zset_seek_range(self.zset, &range, reverse, &cursor)
         while more:
-            node = zcursor_node(&cursor)
-            if zset_is_below(&range, node) if reverse else zset_is_above(&range, node):
+            if (zset_is_below(&range, cursor.leaf, cursor.index) if reverse
+                    else zset_is_above(&range, cursor.leaf, cursor.index)):
                 break
-            found.append(pair(node))
+            found.append(pair(cursor.leaf, cursor.index))
             more = zcursor_previous(&cursor) if reverse else zcursor_next(&cursor)
         return found
 
@@ -180,27 +202,17 @@ cdef class ZsetProbe:
     def pop(self, *, bint last=False):
         """Remove the first or last; (member, score) or None."""
         cdef ZsetCursor cursor
-        cdef Node *node
         if not (zset_seek_last(self.zset, &cursor) if last
                 else zset_seek_first(self.zset, &cursor)):
             return None
-        node = zcursor_node(&cursor)
-        result = pair(node)
-        zset_remove(&self.pool, self.zset, node)
+        result = pair(cursor.leaf, cursor.index)
+        zset_remove(&self.pool, self.zset, &cursor)
         return result
-
-    def random(self, uint64_t random):
-        """A random (member, score)."""
-        cdef DictItem item
-        if zset_count(self.zset) == 0:
-            raise IndexError("the sorted set is empty")
-        dict_random(self.zset.members, random, &item)
-        return pair(<const Node *>item.node)
 
     def scan(self, uint64_t cursor):
         """(next cursor, [(member, score), ...])"""
         cdef list found = []
-        cursor = dict_scan(self.zset.members, cursor, collect, <void *>found)
+        cursor = zset_scan(self.zset, cursor, collect, <void *>found)
         return cursor, found
 
     def copy(self):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -88,3 +89,23 @@ def test_the_members_of_a_moderate_hash_or_set_move(command, members, moves):
         pass
     shard.keyspace.check()
     assert (defrag.moved > members, shard.call(*scan)) == (moves, before)
+
+
+def test_a_large_sorted_set_moves_in_steps_while_it_changes():
+    rng, shard, model = Random(0), Shard(), Shard()
+
+    def change(count):
+        for _ in range(count):
+            member = b"%d" % rng.randrange(20_000) * rng.choice([1, 1, 1, 80])
+            command = rng.choice([("ZADD", "key", rng.random(), member), ("ZREM", "key", member)])
+            assert shard.call(*command) == model.call(*command)
+
+    change(30_000)
+    defrag, moved = DefragPass(shard.keyspace, force=True), [0]
+    while defrag.step():
+        moved.append(defrag.moved)
+        change(20)
+    shard.keyspace.check()
+    assert digest(shard) == digest(model)
+    assert moved[-1] > 3000
+    assert max(after - before for before, after in pairwise(moved)) < 600

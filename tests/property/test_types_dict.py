@@ -210,3 +210,18 @@ def test_a_filtered_set_has_the_wanted_members_and_a_fitting_table(count, share,
     assert probe.buckets <= max(len(wanted) // 4, 1)
     probe.free_detached()
     assert live_blocks() == blocks
+
+
+def test_a_copy_in_scan_order_does_not_slow_down_random_draws():
+    """That order crowds a few buckets while the copy is small."""
+    original, copy = DictProbe(), DictProbe()
+    for n in range(50_000):
+        original.set(b"%d" % n)
+    cursor, peak = None, 0
+    while cursor != 0:
+        cursor, found = original.scan(cursor or 0)
+        for member, _ in found:
+            copy.set(member)
+        peak = max(peak, copy.largest)
+    copy.check()
+    assert copy.largest < 3 * original.largest < peak

@@ -8,7 +8,6 @@ every step.
 from __future__ import annotations
 
 import math
-from collections import Counter
 from random import Random
 
 import pytest
@@ -22,7 +21,7 @@ from tests.support.soak import scaled
 
 members = st.one_of(
     st.integers(0, 60).map(lambda n: b"m%d" % n),
-    st.sampled_from([b"", b"\0", b"\xff", b"m", b"m\0", b"x" * 300]),
+    st.sampled_from([b"", b"\0", b"\xff", b"m", b"m\0", b"x" * 255, b"x" * 300]),
 )
 scores = st.one_of(
     st.integers(-3, 3).map(float), st.sampled_from([math.inf, -math.inf, 0.5, -0.0, 1e300, 5e-324])
@@ -157,11 +156,9 @@ class ZsetMachine(RuleBasedStateMachine):
         if order:
             self.forget([order[-1 if last else 0]])
 
-    @precondition(lambda self: self.model)
-    @rule(random=st.integers(0, 2**64 - 1))
-    def random(self, random: int) -> None:
-        member, score = self.zset.random(random)
-        assert self.model[member] == score
+    @rule(step=st.integers(0, 2))
+    def relocate(self, step: int) -> None:
+        self.zset.relocate(step)
 
     @rule()
     def scan(self) -> None:
@@ -245,12 +242,11 @@ def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) ->
 
 @pytest.mark.parametrize("step", [1, -1])
 def test_scores_in_order_leave_full_pages(step: int) -> None:
-    in_order, mixed = ZsetProbe(), ZsetProbe()
+    zset = ZsetProbe()
     for n in range(20_000):
-        in_order.set(b"%d" % n, float(n * step))
-        mixed.set(b"%d" % n, float(n * 7919 % 20_011))
-    in_order.check()
-    assert in_order.footprint < mixed.footprint - 20_000 * 5
+        zset.set(b"%d" % n, float(n * step))
+    zset.check()
+    assert zset.leaves == math.ceil(20_000 / 62)
 
 
 def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
@@ -280,7 +276,7 @@ def test_removals_give_memory_back() -> None:
         if n % 50:
             zset.remove(b"%d" % n)
     zset.check()
-    assert zset.footprint < 400 * 110
+    assert zset.footprint < 400 * 40
 
 
 def test_a_range_is_removed_over_whole_pages() -> None:
@@ -319,29 +315,66 @@ def test_negative_zero_replaces_zero() -> None:
     assert math.copysign(1, score) == -1
 
 
-def test_a_random_member_is_a_fair_choice() -> None:
-    """100,000 random draws from 100 members pass a chi-square test for uniformity."""
-    zset = ZsetProbe()
-    for n in range(100):
-        zset.set(b"%d" % n, 0.0)
-    counts = Counter(zset.random(n * 0x9E3779B97F4A7C15 % 2**64)[0] for n in range(100_000))
-    assert len(counts) == 100
-    assert sum((count - 1000) ** 2 / 1000 for count in counts.values()) < 160
+SCORES = {
+    "equal": lambda chance: 7.0,
+    "small integers": lambda chance: float(chance.randrange(-300, 300)),
+    "timestamps": lambda chance: 1.7e12 + chance.randrange(10**6),
+    "fractions": lambda chance: chance.random(),
+    "extremes": lambda chance: chance.choice([0.0, -0.0, 5e-324, -math.inf, math.inf, 1e308, 1.0]),
+}
 
 
-def test_no_member_of_an_empty_sorted_set() -> None:
-    with pytest.raises(IndexError):
-        ZsetProbe().random(1)
+@pytest.mark.parametrize("seed", range(scaled(1, 30)))
+@pytest.mark.parametrize("longest", [0, 40, 400])
+@pytest.mark.parametrize("kind", SCORES)
+def test_every_score_keeps_its_bits_among_members_of_any_length(kind, longest, seed):
+    """With so many members, some in one leaf share a tag and a bucket, and IDs are renumbered."""
+    chance, zset, model = Random(seed), ZsetProbe(), {}
+    names = [b"%d" % n + b"." * chance.randint(0, longest) for n in range(3000)]
+
+    def compare():
+        zset.check()
+        expected = sorted(model.items(), key=lambda item: (item[1], item[0]))
+        assert repr(zset.items()) == repr(expected)  # tells 0 from -0
+        cursor, found = zset.scan(0)
+        while cursor:
+            cursor, more = zset.scan(cursor)
+            found += more
+        assert sorted(found) == sorted(expected)
+
+    for member in chance.choices(names, k=8000):
+        model[member] = SCORES[kind](chance)
+        zset.set(member, model[member])
+    compare()
+    step = zset.relocate(0)
+    while step:
+        member = chance.choice(names)
+        assert zset.remove(member) == (model.pop(member, None) is not None)
+        step = zset.relocate(step)
+    compare()
+    for member in chance.sample(sorted(model), len(model) - 50):
+        assert zset.remove(member)
+        del model[member]
+    compare()
+    assert zset.footprint < 50 * (longest + 80)
+
+
+def test_a_leaderboard_takes_little_more_than_its_names():
+    chance, zset = Random(0), ZsetProbe()
+    for n in range(100_000, 130_000):
+        zset.set(b"player:%d" % n, chance.randrange(10**7))
+    assert zset.footprint < 30_000 * (len(b"player:100000") + 17)
 
 
 @pytest.mark.parametrize("capacity", [4, 62])
-@pytest.mark.parametrize("count", [0, 1, 10, 11, 62, 63, 62 * 62 + 1, 5121, 11_000])
+@pytest.mark.parametrize("count", [0, 1, 24, 25, 62, 63, 62 * 62 + 1, 24 * 512 + 1])
 def test_a_bulk_load_builds_a_tree_that_can_change(capacity, count):
-    """A copy is loaded in bulk. The counts fill a bucket, a leaf, a page and a segment."""
+    """The counts fill a bucket, a leaf, a page and a segment."""
     zset, random = ZsetProbe(capacity=capacity), Random(count)
     for number in range(count):
         zset.set(b"m%d" % number, random.randrange(50))
-    copy = zset.copy()
+    copy = ZsetProbe(capacity=capacity)
+    copy.load(zset.items())
     copy.check()
     assert copy.items() == zset.items()
     assert copy.used_memory == copy.footprint

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from random import Random
 
@@ -200,3 +201,29 @@ def test_a_few_members_of_a_large_set_are_distinct() -> None:
     draws = [set(shard.run("ZRANDMEMBER", "z", 128).split()[2::2]) for _ in range(60)]
     assert {len(draw) for draw in draws} == {128}
     assert len(set().union(*draws)) == 600
+
+
+def test_a_random_member_of_a_large_set_is_a_fair_choice() -> None:
+    """200,000 draws from 200 members pass a chi-square test for uniformity."""
+    shard = Handlers()
+    shard.run("ZADD", "z", *(word for n in range(200) for word in (n, f"m{n}")))
+    counts = Counter(
+        member for _ in range(200) for member in shard.run("ZRANDMEMBER", "z", -1000).split()[2::2]
+    )
+    assert len(counts) == 200
+    assert sum((count - 1000) ** 2 / 1000 for count in counts.values()) < 290
+
+
+@pytest.mark.parametrize("kind", ["S", "Z"])
+def test_members_are_not_hashed_as_keys_are(kind) -> None:
+    """In the order of their hashes, they would make the keyspace's linear probing quadratic."""
+    shard = Handlers()
+    for n in range(3000):
+        shard.run("SET", f"{{t}}{n}", 1)
+        shard.run(f"{kind}ADD", "names", *[1] * (kind == "Z"), f"{{t}}{n}")
+    keys, members = (
+        {word for word in shard.run(*scan, 0, "COUNT", 200).split() if word.startswith(b"{t}")}
+        for scan in (["SCAN"], [f"{kind}SCAN", "names"])
+    )
+    assert min(len(keys), len(members)) >= 100
+    assert len(keys & members) < 50

@@ -1,0 +1,237 @@
+"""The index by name of large sorted sets; see scorenames.pxd."""
+
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.string cimport memchr, memcmp
+
+from protocol.native cimport fatal, load32, out_of_memory, prefetch, store32, unlikely
+from shards.memory.allocation cimport Pool, c_free, c_malloc
+from shards.types.dict cimport (
+    REFERENCE_BYTES, Block, Dict, block_records, dict_bucket, dict_check, dict_hash,
+    dict_insert_reference, dict_place, dict_prefetch_block, dict_prefetch_bucket,
+    dict_remove_reference, dict_reserve_references, dict_scan_bucket,
+)
+from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, leaf_member, leaf_tags
+
+cdef enum:
+    NOWHERE = LEAF_ENTRIES_MAX
+    CACHE_LINE = 64
+    HEAD_LINES = 7              # of a leaf: usually all but its members
+
+
+# A reference is the tag, followed by the leaf's ID.
+
+cdef inline uint8_t *reference_at(const Block *block, uint32_t i) noexcept nogil:
+    return block_records(block) + i * REFERENCE_BYTES
+
+
+cdef inline uint32_t leaf_id(const uint8_t *reference) noexcept nogil:
+    return load32(reference + 1)
+
+
+cdef inline Block *block_of(const Dict *names, uint64_t hash) noexcept nogil:
+    return dict_place(names, dict_bucket(names, hash))[0]
+
+
+cdef inline uint8_t *find_reference(const Dict *names, uint64_t hash, uint32_t id) noexcept nogil:
+    cdef const Block *block = block_of(names, hash)
+    cdef uint8_t *reference = block_records(block)
+    cdef uint8_t *end = reference + block.used
+    while leaf_id(reference) != id or reference[0] != name_tag(hash):
+        reference += <size_t>REFERENCE_BYTES
+        if unlikely(reference == end):
+            fatal("a member of a sorted set is not in its index")
+    return reference
+
+
+cdef inline void prefetch_head(const Leaf *leaf) noexcept nogil:
+    cdef uint32_t line
+    for line in range(HEAD_LINES):
+        prefetch(<const char *>leaf + line * CACHE_LINE)
+
+
+cdef inline uint32_t next_tagged(const Leaf *leaf, uint32_t place, uint8_t tag) noexcept nogil:
+    cdef const uint8_t *tags = leaf_tags(leaf)
+    cdef const uint8_t *found = <const uint8_t *>memchr(tags + place, tag, leaf.count - place)
+    return <uint32_t>(found - tags) if found != NULL else <uint32_t>NOWHERE
+
+
+cdef inline uint64_t hash_at(const Dict *names, const Leaf *leaf, uint32_t place) noexcept nogil:
+    cdef size_t n = 0
+    cdef const char *member = leaf_member(leaf, place, &n)
+    return dict_hash(names, member, n)
+
+
+cdef void hash_all(const Dict *names, const Leaf *leaf, uint32_t place, uint32_t count,
+                   uint64_t *hashes) noexcept nogil:
+    """Their blocks are prefetched."""
+    cdef uint32_t i
+    for i in range(count):
+        hashes[i] = hash_at(names, leaf, place + i)
+        dict_prefetch_bucket(names, hashes[i])
+    for i in range(count):
+        dict_prefetch_block(names, hashes[i])
+
+
+cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const char *member, size_t n,
+                      uint32_t *place) noexcept nogil:
+    cdef const Block *block = block_of(names, hash)
+    cdef uint8_t tag = name_tag(hash)
+    cdef const char *other
+    cdef size_t length = 0
+    cdef Leaf *leaf
+    cdef uint32_t i, at
+    for i in range(block.count if block != NULL else 0):
+        if unlikely(reference_at(block, i)[0] == tag):
+            leaf = leaves[leaf_id(reference_at(block, i))]
+            prefetch_head(leaf)
+            at = next_tagged(leaf, 0, tag)
+            while at != NOWHERE:
+                other = leaf_member(leaf, at, &length)
+                if length == n and memcmp(other, member, n) == 0:
+                    place[0] = at
+                    return leaf
+                at = next_tagged(leaf, at + 1, tag)
+    return NULL
+
+
+cdef uint32_t resolve(const Dict *names, const Leaf *leaf, uint32_t bucket,
+                      uint32_t i) noexcept nogil:
+    """The place in `leaf` of the member that a bucket's reference number `i` stands for."""
+    cdef const Block *block = dict_place(names, bucket)[0]
+    cdef uint8_t tag = reference_at(block, i)[0]
+    cdef uint32_t other, twins = 0, place = next_tagged(leaf, 0, tag)
+    if place == NOWHERE or next_tagged(leaf, place + 1, tag) == NOWHERE:
+        return place
+    for other in range(i):
+        twins += (leaf_id(reference_at(block, other)) == leaf.id
+                  and reference_at(block, other)[0] == tag)
+    while place != NOWHERE:
+        if dict_bucket(names, hash_at(names, leaf, place)) == bucket:
+            if twins == 0:
+                break
+            twins -= 1
+        place = next_tagged(leaf, place + 1, tag)
+    return place
+
+
+cdef void prefetch_leaves(Leaf **leaves, const Block *block) noexcept nogil:
+    cdef uint32_t i
+    for i in range(block.count):
+        prefetch(leaves[leaf_id(reference_at(block, i))])
+    for i in range(block.count):
+        prefetch(leaf_tags(leaves[leaf_id(reference_at(block, i))]))
+
+
+cdef void hash_bucket(const Dict *names, void *leaves, uint32_t bucket,
+                      uint64_t *hashes) noexcept nogil:
+    cdef const Block *block = dict_place(names, bucket)[0]
+    cdef const Leaf *leaf
+    cdef size_t n = 0
+    cdef uint32_t i
+    prefetch_leaves(<Leaf **>leaves, block)
+    for i in range(block.count):
+        leaf = (<Leaf **>leaves)[leaf_id(reference_at(block, i))]
+        hashes[i] = resolve(names, leaf, bucket, i)     # for now, the place
+        prefetch(leaf_member(leaf, <uint32_t>hashes[i], &n))
+    for i in range(block.count):
+        leaf = (<Leaf **>leaves)[leaf_id(reference_at(block, i))]
+        hashes[i] = hash_at(names, leaf, <uint32_t>hashes[i])
+
+
+cdef void names_add(Pool *pool, Dict *names, Leaf **leaves, uint64_t hash,
+                    uint32_t id) noexcept nogil:
+    cdef uint8_t reference[REFERENCE_BYTES]
+    reference[0] = name_tag(hash)
+    store32(reference + 1, id)
+    dict_insert_reference(pool, names, hash, reference, hash_bucket, leaves)
+
+
+cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first,
+                        size_t count) noexcept nogil:
+    cdef uint64_t *hashes = <uint64_t *>c_malloc((count + 1) * sizeof(uint64_t))
+    cdef uint64_t *hash = hashes
+    cdef Leaf *leaf = first
+    cdef uint32_t place
+    if hashes == NULL:
+        out_of_memory(count * sizeof(uint64_t))
+    while leaf != NULL:
+        for place in range(leaf.count):
+            hash[place] = hash_at(names, leaf, place)
+            leaf_tags(leaf)[place] = name_tag(hash[place])
+        hash += leaf.count
+        leaf = leaves[leaf.next]
+    dict_reserve_references(pool, names, hashes, count)
+    leaf, hash = first, hashes
+    while leaf != NULL:
+        for place in range(leaf.count):
+            dict_prefetch_block(names, hash[place])
+        for place in range(leaf.count):
+            names_add(pool, names, leaves, hash[place], leaf.id)
+        hash += leaf.count
+        leaf = leaves[leaf.next]
+    c_free(hashes)
+
+
+cdef void names_remove(Pool *pool, Dict *names, const Leaf *leaf, uint32_t place,
+                       uint32_t count) noexcept nogil:
+    cdef uint64_t hashes[LEAF_ENTRIES_MAX]
+    cdef uint32_t i
+    hash_all(names, leaf, place, count, hashes)
+    for i in range(count):
+        dict_remove_reference(pool, names, hashes[i], find_reference(names, hashes[i], leaf.id))
+
+
+cdef void names_move(Dict *names, uint64_t hash, uint32_t old_id, uint32_t id) noexcept nogil:
+    store32(find_reference(names, hash, old_id) + 1, id)
+
+
+cdef void names_move_all(Dict *names, const Leaf *leaf, uint32_t old_id,
+                         uint32_t id) noexcept nogil:
+    cdef uint64_t hashes[LEAF_ENTRIES_MAX]
+    cdef uint32_t i
+    hash_all(names, leaf, 0, leaf.count, hashes)
+    for i in range(leaf.count):
+        names_move(names, hashes[i], old_id, id)
+
+
+cdef void names_renumber(Dict *names, Leaf **leaves) noexcept nogil:
+    cdef const Block *block
+    cdef uint32_t bucket, i
+    for bucket in range(names.buckets):
+        block = dict_place(names, bucket)[0]
+        for i in range(block.count if block != NULL else 0):
+            store32(reference_at(block, i) + 1, leaves[leaf_id(reference_at(block, i))].id)
+
+
+cdef uint64_t names_scan(const Dict *names, Leaf **leaves, uint64_t cursor, NameVisit visit,
+                         void *context) noexcept nogil:
+    cdef uint32_t i, bucket = dict_scan_bucket(names, &cursor)
+    cdef const Block *block = dict_place(names, bucket)[0]
+    cdef const Leaf *leaf
+    if block != NULL:
+        prefetch_leaves(leaves, block)
+        for i in range(block.count):
+            leaf = leaves[leaf_id(reference_at(block, i))]
+            visit(context, leaf, resolve(names, leaf, bucket, i))
+    return cursor
+
+
+cdef int names_check(const Dict *names, Leaf **leaves, uint32_t ids) except -1:
+    cdef const Block *block
+    cdef uint32_t bucket, i, id, place
+    cdef uint64_t hash
+    dict_check(names)
+    for bucket in range(names.buckets):
+        block, found = dict_place(names, bucket)[0], set()
+        for i in range(block.count if block != NULL else 0):
+            id = leaf_id(reference_at(block, i))
+            if not 0 < id < ids or <size_t>leaves[id] & 1:
+                raise AssertionError("a reference has an unused ID")
+            place = resolve(names, leaves[id], bucket, i)
+            if place == NOWHERE or (id, place) in found:
+                raise AssertionError("a reference has no member of its own")
+            found.add((id, place))
+            hash = hash_at(names, leaves[id], place)
+            if dict_bucket(names, hash) != bucket or name_tag(hash) != reference_at(block, i)[0]:
+                raise AssertionError("a reference has the wrong bucket or tag")
+    return 0
