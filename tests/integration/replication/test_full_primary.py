@@ -322,18 +322,21 @@ def test_a_replica_spills_for_its_own_replica():
 
 
 def test_writes_for_a_stopped_replicator_are_given_up():
+    """The copy is a backup, because a replica would make the writes pause instead."""
     with (
         full_primary(
             "--health-grace-period", "600", "--worker-stuck-timeout", "600", may_refuse=True
         ) as primary,
         running(shards=1) as replica,
+        ManualReplica(primary.server, "backup", 1).sync() as backup,
     ):
-        follow(replica, primary.server)
         with stopped(pid_of(primary.server, "replicator")):
             primary.write(primary.free + 20 * MB, 40 * MB)
             is_given_up = lambda: "wait for the replicator" in primary.server.log()  # noqa: E731
             primary.write(150 * MB, 5 * MB, done=is_given_up)
             assert is_given_up()
         until(lambda: call(primary.server, "SET", "key", 1) == OK, 20)
+        backup.await_close()
+        follow(replica, primary.server)
         await_info(primary.server, "stats", sync_full=2)
         await_sync(primary.server, replica)
