@@ -12,6 +12,7 @@ import hashlib
 import ipaddress
 import secrets
 import socket
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from protocol.settings.words import bytes_of
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 PROVEN_MAX: Final = 1000
+PROOF_SECONDS: Final = 60  # the user may have become `nopass`, and each proof is logged as a denial
 
 
 class PasswordNeeded(Refusal):
@@ -64,9 +66,11 @@ class Admission:
     ) -> None:
         self._target = target
         self._addresses = addresses
-        self._proven: set[bytes] = set()  # digests of credentials whose password is a real one
+        self._proven: dict[bytes, float] = {}  # until when a password counts as real, by digest
 
-    async def require(self, request: Request, credentials: Credentials) -> None:
+    async def require(
+        self, request: Request, credentials: Credentials, *, is_sign_in: bool = False
+    ) -> None:
         """Raise PasswordNeeded unless the visitor could connect directly or knows a password.
 
         Raises Refusal if the password is wrong, and OSError if the server is unreachable.
@@ -74,13 +78,14 @@ class Admission:
         if could_connect(request, self._addresses()):
             return
         digest = hashlib.sha256(repr((credentials.name, credentials.password)).encode()).digest()
-        if digest in self._proven:
+        if not is_sign_in and time.monotonic() < self._proven.get(digest, 0):
             return
+        self._proven.pop(digest, None)
         if not credentials.password or not await self._is_real(credentials):
             raise PasswordNeeded("NOAUTH Authentication required.")
         if len(self._proven) >= PROVEN_MAX:
-            self._proven.pop()
-        self._proven.add(digest)
+            self._proven.popitem()
+        self._proven[digest] = time.monotonic() + PROOF_SECONDS
 
     async def _is_real(self, credentials: Credentials) -> bool:
         """Return whether the password matters. A `nopass` user accepts any, so try a wrong one."""

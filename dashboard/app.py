@@ -253,7 +253,7 @@ class Pages:
 
     async def _enter(self, credentials: Credentials, request: Request, answer: Response) -> None:
         """Sign in, and set the session cookie on the response `answer`. Raises Refusal, OSError."""
-        await self.admission.require(request, credentials)
+        await self.admission.require(request, credentials, is_sign_in=True)
         secret, _ = await self.sessions.enter(credentials)
         answer.set_cookie(
             self.cookie,

@@ -55,6 +55,7 @@ class Sampler:
     def __init__(self, target: Target, credentials: Callable[[], Iterable[Credentials]]) -> None:
         self.target = target
         self.credentials = credentials
+        self._tried: list[Credentials] = []  # for the connection; the last one has worked
         self.history = History()
         self.slot_history = SlotHistory()
         self.timelines = {seconds: Timeline(seconds, step) for seconds, step in RANGES.items()}
@@ -142,6 +143,10 @@ class Sampler:
 
     async def text(self, *sections: str) -> str:
         """Return the reply to INFO for these sections. Raises Refusal, OSError."""
+        offered = list(self.credentials())
+        if self.connection and (offered[:1] != self._tried[:1] or self._tried[-1] not in offered):
+            self.connection.close()  # dashboard-user has changed, or the lender has signed out
+            self.connection = None
         if self.connection is None or self.connection.broken:
             self.connection = await self._connected()
         try:
@@ -183,7 +188,9 @@ class Sampler:
         Raises Refusal if the server rejects them all, and OSError if it is unreachable.
         """
         refusal = Refusal("NOAUTH No credentials are configured for the dashboard.")
+        tried = []
         for credentials in self.credentials():
+            tried.append(credentials)
             try:
                 connection = await Connection.open(self.target, credentials)
             except Refusal as error:
@@ -198,6 +205,7 @@ class Sampler:
                 refusal = error
             else:
                 self.evidence.expire()  # this may be another user
+                self._tried = tried
                 return connection
         raise refusal
 

@@ -122,3 +122,19 @@ def test_numbers_of_any_length_get_a_clear_error(start):
     for path in "slots", "slots/history", "shards/history", "replication/history":
         assert browser.request(f"/api/{path}/{'9' * 5000}").status == 404, path
     assert browser.request("/api/slots/1?first=xyz").status == 400
+
+
+def test_a_former_password_does_not_sign_in_a_user_that_has_none(start):
+    server, browser = start("unix")
+    assert call(server, "CONFIG", "SET", "port", 0) == OK
+    assert_needs_a_password(browser)
+    assert call(server, "ACL", "SETUSER", "admin", "nopass") == OK
+    assert browser.request("/login", {"user": "admin", "password": "secret"}).status == 401
+
+
+def test_a_new_dashboard_user_takes_over_the_sampling(start):
+    server, browser = start("tcp")
+    assert browser.request("/").status == 200
+    settings = "dashboard-user", "admin", "dashboard-password", "secret"
+    assert call(server, "CONFIG", "SET", *settings) == OK
+    until(lambda: b"user=admin" in call(server, "CLIENT", "LIST"))
