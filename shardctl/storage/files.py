@@ -309,6 +309,11 @@ def import_(
             old += snapshot_set.shard_files(directory, dbfilename)
             if not force and any(path.exists() for path in old):
                 refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
+            if not force and old_aof.has_aof(directory):
+                refuse(
+                    f"{directory} has an AOF, which a server with `appendonly yes` would load "
+                    "instead. Use --force to set it aside."
+                )
             for one in files:
                 check_signature((aof_files(one) or [one])[0], relaxed=rdb_version_check != "strict")
             for warning in (*import_warnings(files), *zero_tail_warnings(files)):
@@ -345,27 +350,22 @@ def import_(
         _warn(line)
     if kept:
         click.echo(f"Moved the old AOF to {kept}. Delete it if you do not need it.")
-    if old_aof.has_aof(directory):
-        _warn(
-            f"Warning: {directory} has an AOF, which a server with `appendonly yes` loads instead. "
-            "To set it aside, repeat the import with --force."
-        )
     click.echo(f"Imported to {plain}. Start the server to load it.")
 
 
 def _default_name(directory: Path, sources: tuple[Path | str, ...]) -> str:
-    """Return the default dbfilename for `shardctl import`; warn if `directory` uses another.
+    """Return the default dbfilename for `shardctl import`; refuse if `directory` uses another.
 
     A server with another dbfilename would ignore the imported file, and load its old snapshot. The
-    files being imported (`sources`) do not trigger the warning.
+    files being imported (`sources`) do not count.
     """
     given = {one.resolve() for one in sources if isinstance(one, Path)}
     paths = (*directory.glob("*.rdb"), *directory.glob("shard-*/*.rdb"))
     names = {one.name for one in paths if one.resolve() not in given}
     if FILE not in names and (found := sorted(one for one in names if not one.startswith("temp-"))):
-        _warn(
-            f"Warning: {directory} contains {', '.join(found)} and no {FILE}. If the server's "
-            f"dbfilename is not {FILE}, it will ignore this import: repeat it with --dbfilename."
+        refuse(
+            f"{directory} contains {', '.join(found)} and no {FILE}. Pass the server's dbfilename "
+            "as --dbfilename, because it ignores other files."
         )
     return FILE
 

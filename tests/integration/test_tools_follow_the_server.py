@@ -67,13 +67,16 @@ def test_a_directory_with_two_aofs_needs_a_name(tmp_path: Path) -> None:
     succeed(*restore, "--appenddirname", log.name)
 
 
-def test_import_warns_of_a_snapshot_with_another_name(tmp_path: Path) -> None:
+def test_import_asks_for_the_name_beside_another_snapshot(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     for path in (tmp_path / "new.rdb", tmp_path / "data" / "own.rdb"):
         path.write_bytes(GOOD)
     command = ("import", tmp_path / "new.rdb", tmp_path / "data", "--force")
     assert "Warning" not in succeed(*command, "--dbfilename", "own.rdb")
-    assert "own.rdb and no dump.rdb" in succeed(*command[:-1])
+    done = run(*command)
+    assert (done.exit_code, "own.rdb and no dump.rdb" in done.output) == (1, True)
+    assert not (tmp_path / "data" / "dump.rdb").exists()
+    succeed(*command, "--dbfilename", "dump.rdb")
     assert sorted(one.name for one in (tmp_path / "data").glob("*.rdb")) == ["dump.rdb", "own.rdb"]
 
 

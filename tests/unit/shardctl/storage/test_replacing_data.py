@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 
 from persistence.files import replacement
 from persistence.files.layout import LayoutError
-from persistence.files.unloaded import AOF, DataFiles
+from persistence.files.unloaded import AOF, RDB, DataFiles
 from router.config import Config
 from router.control.durability import startup
 from router.control.durability.aof.location import AofLocation
@@ -173,7 +173,10 @@ def test_a_skipped_import_is_reported_until_it_is_loaded(
     for path in (data / "shards.manifest", *data.glob("shard-*/dump.rdb")):
         path.unlink()
     done = run("import", inputs["import"], data)
-    assert (done.exit_code, "repeat the import with --force" in done.output) == (0, True)
+    assert (done.exit_code, "Use --force to set it aside" in done.output) == (1, True)
+    assert not (data / "dump.rdb").exists()
+    shutil.copyfile(inputs["import"], data / "dump.rdb")  # as 0.10.0 imported it
+    DataFiles(data, RDB, "dump.rdb").mark()
     starts = [start(data, appendonly=on) for on in (True, True, False, True)]
     # A start without the AOF reports it, because it may be newer than a foreign snapshot.
     assert [place.unloaded for place in starts] == ["rdb", "rdb", "aof", ""]
