@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import signal
 import time
 
@@ -216,3 +217,21 @@ def test_a_shard_whose_aof_was_truncated_stops_the_server():
         until(lambda: call(server, "GET", "b").startswith(b"-DAMAGED"))
         assert call(server, "SHARDIS", "ACCEPT-LOSS") == OK
         assert balances(server) == [70, 30]
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize(
+    ("then", "expected"), [("nothing", [70, 30]), ("save", [1, 2]), ("delete", [100, 0])]
+)
+def test_an_aof_that_was_turned_off_is_loaded_while_it_is_the_newest(shards, then, expected):
+    with running("--appendonly", "yes", shards=shards) as server:
+        transfer(server)
+        assert call(server, "CONFIG", "SET", "appendonly", "no") == OK
+        assert call(server, "MSET", "a", 1, "b", 2) == OK
+        if then == "save":
+            assert call(server, "SAVE") == OK
+        for folder in list(server.directory.rglob("appendonlydir")) if then == "delete" else ():
+            shutil.rmtree(folder)
+        for _ in range(2):
+            reload(server)
+            assert balances(server) == expected

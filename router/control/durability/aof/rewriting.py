@@ -30,7 +30,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from actors.ipc.control import ControlFailure
 from actors.ipc.messages import AofRenamed, LinkAof, SyncAof, ToChild
@@ -91,6 +91,14 @@ NOT_NESTED: Final = (
 )
 
 
+class EndedAof(NamedTuple):
+    """An AOF that was turned off at run time."""
+
+    path: Path
+    time: float
+    slots: list[object]  # the slot map then
+
+
 @dataclass(eq=False, repr=False)
 class Rewriter:
     """Coordinates AOF rewrites across the shards, and tracks their status for INFO."""
@@ -123,6 +131,7 @@ class Rewriter:
         self.is_starting = False  # startup has yet to write the AOF, so no client has been served
         self._has_stale_aof = False  # an old AOF may still need its own copy of the slot map
         self._switched = 0  # incremented to invalidate a running rewrite
+        self._ended: EndedAof | None = None
         self._wait_until = 0.0
         self.moved_bytes: Counter[int] = Counter()  # by the shard whose AOF still has those keys
 
@@ -174,6 +183,23 @@ class Rewriter:
         self.respawns.pinned.clear()
         if not self.has_base:
             self._require_new_base()  # the first rewrite must not end between two shards' starts
+        if (ended := self._ended) and self._is_newest(ended):
+            shards = self._supervisor.joined_shards
+            self.respawns.pinned |= {shard.index: ended.path for shard in shards}
+
+    def _is_newest(self, ended: EndedAof) -> bool:
+        """Whether an AOF that was turned off still has the newest data that the shards can load."""
+        plan, folder = self._supervisor.plan, self._config["appenddirname"]
+        if self._saver.snapshot_time > ended.time or list(plan.slots) != ended.slots:
+            return False
+        try:
+            for shard in self._supervisor.joined_shards:
+                directory = log_layout.log_directory(ended.path, folder, shard.index, plan.shards)
+                if not manifests.read(directory, self._config["appendfilename"]).base:
+                    return False  # someone has deleted it
+        except OSError, manifests.ManifestError:
+            return False
+        return True
 
     def begin_serving(self) -> None:
         """End AOF recovery, once the data has been loaded.
@@ -554,10 +580,12 @@ class Rewriter:
         aborts any running or scheduled rewrite.
         """
         if on:
+            self._ended = None  # the first rewrite replaces its files
             self._require_new_base()
             return
         self._switched += 1
         if self.has_base:
+            self._ended = EndedAof(self.place.path, time.time(), list(self._supervisor.plan.slots))
             self.respawns.pin(self._supervisor.shards, self.place.path)
         self.place.leave(is_whole=self.has_base)
         self.has_base = True
