@@ -180,7 +180,13 @@ cdef bint refuse_for_now(Session session, const CommandSpec *spec, uint32_t flag
     """Refuse the command if the state of the server rules it out; whether it did."""
     cdef DispatcherBase dispatcher = session.dispatcher
     cdef bytes error
-    if dispatcher.refused_ping and <int32_t>spec.id == dispatcher.ping_id:
+    if not dispatcher.attention & ATTENTION_REFUSE:     # only this client's: see `note_error`
+        error = (<object>dispatcher).outage()
+        if error is None:
+            session.attention &= ~ATTENTION_REFUSE
+        if error is None or not flags & (FLAG_WRITE | FLAG_SCRIPT):
+            return False
+    elif dispatcher.refused_ping and <int32_t>spec.id == dispatcher.ping_id:
         error = dispatcher.refused_ping
     elif dispatcher.refused_writes and flags & FLAG_WRITE:
         error = dispatcher.refused_writes

@@ -311,14 +311,19 @@ cdef class Dispatcher(DispatcherBase):
         self.refused_data = data
         self.refused_ping = ping
         self.loads_async = loads_async
+        cdef bint has_changed = self.attention & ATTENTION_REFUSE != refuse
         self.attention = self.attention & ~ATTENTION_REFUSE | refuse
-        for session in self.sessions:
+        for session in self.sessions if has_changed else ():
             if session is not None and session.id:
                 session.attention = session.attention & ~ATTENTION_REFUSE | refuse
         if self.loads_briefly != loads_briefly:
             self.loads_briefly = loads_briefly
             self.retry_paused()
             self.host.schedule_flush()
+
+    def outage(self):
+        """The error of some shard that is down or runs a slow script, or None."""
+        return None
 
     def disconnect_writers(self):
         """Close every client that may have a write in flight. Returns how many. O(clients)"""

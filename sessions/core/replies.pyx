@@ -1,5 +1,6 @@
 """A session's output: replies in request order, and client-output-buffer-limit."""
 
+from protocol.commands import F
 from sessions.stats.disconnections import close_for_output
 
 cimport cython
@@ -19,9 +20,12 @@ from sessions.buffers.ring cimport Pending, ring_at, ring_has, ring_is_empty, ri
 from sessions.core.client_list cimport OUTPUT_FREE_BYTES, ClientListEntry
 from sessions.core.rules cimport CLASS_NORMAL, CLASS_REPLICA, ClientRules, is_short, note_traffic
 from sessions.core.state cimport (
+    ATTENTION_REFUSE,
     ATTENTION_AUTH, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED, STATE_CLOSING, STATE_THROTTLED,
     STATE_UNREAD, STATE_WAITS,
 )
+
+cdef uint32_t FLAGS_WRITING = F.WRITE | F.NO_MANDATORY_KEYS     # the latter marks scripts
 
 cdef enum:
     # Beyond it, so much is for a client that has never said AUTH: as Redis since April 2025.
@@ -56,8 +60,19 @@ cdef class ClientOutput(ClientListEntry):
         self.rules.counts.calls[id] += 1
         self.rules.counts.commands += 1
         self.rules.counts.count_failure(id, message)
+        self.note_error(id, message)
         self.reply_here(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
         return 0
+
+    def note_error(self, int32_t id, bytes message not None):
+        """If a write has found its shard away, refuse the client's writes until all are back.
+
+        The client may have sent them before it saw this error, and Redis would refuse them too.
+        """
+        if (id >= 0 and self.id and self.pinned < 0 and message.startswith((b"BUSY ", b"LOADING "))
+                and (self.rules.table.specs[id].flags & FLAGS_WRITING
+                     or self.rules.table.table.by_id[id].name == "EXEC")):
+            self.attention |= ATTENTION_REFUSE
 
     cdef Pending *open_pending(self, int32_t shard, uint32_t commands, uint32_t bytes,
                                bint writes) noexcept:

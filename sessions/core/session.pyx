@@ -419,6 +419,7 @@ cdef class Session(ClientPushes):
     cdef int _refuse(self, int32_t id, bytes message) except -1:
         """Reject a command before it runs. Inside MULTI this aborts the transaction."""
         cdef bytes data
+        self.note_error(id, message)
         if unlikely(self.attention & ATTENTION_FEED):
             if id == self.dispatcher.exec_id:
                 self.dispatcher.feed.keep_last()    # it ends the MULTI that was shown

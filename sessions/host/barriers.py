@@ -308,6 +308,7 @@ class Barriers:
             else:  # a bug, but the client must still get a reply
                 logger.error("%s failed", command.name, exc_info=error)
             reply = b"-" + message + b"\r\n"
+            session.note_error(command.id, message)
             if isinstance(error, Rejected):
                 self.dispatcher.counts.count_rejection(command.id, message)
             else:

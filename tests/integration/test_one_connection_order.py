@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 
 import pytest
 
 from tests.support.patience import until
-from tests.support.replicas import OK, await_info, call
+from tests.support.replicas import OK, await_info, call, pid_of, running
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration
 
@@ -123,3 +125,29 @@ def test_a_subscriber_gets_no_event_of_its_earlier_write(server, writes):
                 client.pipeline([*writes, ("PSUBSCRIBE", "__keyspace@0__:*")])
                 assert call(server, "SET", "c", 1) == OK
                 assert b"__keyspace@0__:c\r\n" in client.read_reply()
+
+
+@pytest.mark.parametrize("first", ["RPUSH a job", "MSET a job b job", "EVAL return 1 a"])
+@pytest.mark.parametrize("error", [b"-BUSY", b"-LOADING"])
+def test_no_write_runs_after_one_that_was_refused_for_its_shard(error, first):
+    with (
+        running("--appendonly", "yes", "--busy-reply-threshold", "10") as server,
+        server.client() as client,
+        server.client() as other,
+        server.client() as runner,
+    ):
+        assert client.call("RPUSH", "{b}jobs", "job") == client.call("RPUSH", "{a}", 1) == b":1\r\n"
+        if error == b"-BUSY":
+            runner.send(encode("EVAL", "while true do end", 1, "a"))
+        else:
+            assert client.call("CONFIG", "SET", "key-load-delay", 10**8) == OK
+            os.kill(pid_of(server, "shard1"), signal.SIGKILL)
+        until(lambda: other.call("GET", "a").startswith(error))
+        replies = client.pipeline([first.split(), ("LREM", "{b}jobs", 1, "job")])
+        replies.append(client.call("DEL", "{b}jobs"))
+        assert [reply.split()[0] for reply in replies] == [error] * 3
+        assert client.call("LLEN", "{b}jobs") == other.call("INCR", "{b}count") == b":1\r\n"
+        if error == b"-BUSY":
+            assert other.call("SCRIPT", "KILL") == OK
+            assert b"killed" in runner.read_reply()
+            assert client.call("DEL", "{b}jobs") == b":1\r\n"

@@ -116,6 +116,12 @@ cdef class Batches(Dispatcher):
                 return absence
         return None
 
+    def outage(self):
+        error = self.absence_of([at for at in range(self.shard_count) if self.shards[at].has_slots])
+        if error == LOADING and self.host.settings.get("shard-loss-policy") == "continue":
+            return None
+        return error
+
     def some_busy(self):
         """The error for a command that needs all shards while one runs a script for too long, else None."""
         return next(filter(None, [self.busy(i) for i in range(self.shard_count)]), None)
