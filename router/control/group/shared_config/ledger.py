@@ -13,7 +13,8 @@ merge. This module does no I/O. The keys and their values are:
                       without entries does not exist
     retired SUBJECT   a hash of the subject's entries. While it matches, members ignore those
                       entries and follow their files (see local_values.py)
-    filed NAME FACET  no value. A member's files have had this property (see revocations.py)
+    filed NAME FACET  "all" if all members' files have had this property, and no value if only
+                      some have (see revocations.py)
     withdrawn NAME FACET HASH
                       no value. A command has restricted the property that a file had, by its hash
     settled           no value. All servers have stored the changes up to its timestamp
@@ -39,6 +40,8 @@ SETTLED: Final = "settled"
 
 REMOVED: Final = "~"
 """A tombstone. It sorts after every live value of a user's entries, so it wins a timestamp tie."""
+DROPPED: Final = "~dropped"
+"""The tombstone of a password or user that an edit of files has removed, and no command."""
 EXPENDABLE: Final = "~~"
 """The tombstone of a deleted user that is in no config or ACL file.
 

@@ -4,7 +4,7 @@
 2. A value that differs from what the member last read or wrote in its files is *local*. It
    overrides the ledger on that member, until the ledger has a newer entry for its subject.
 3. Once a local value is in every member's files, it *retires* the command that it overrides.
-4. Neither an edit nor a retirement undoes a revocation (revocations.py).
+4. One member's edit undoes no revocation, even after a retirement (revocations.py).
 
 A *subject* is "set DIRECTIVE", "user NAME", or LOGIN for masteruser and masterauth together. A
 local value is dated by the ledger on the member's own volume. After an old volume is restored,
@@ -22,6 +22,7 @@ from router.config import BY_NAME, scopes
 from router.control.group.shared_config import users
 from router.control.group.shared_config.ledger import (
     ACL_LOAD,
+    DROPPED,
     LOGIN,
     REMOVED,
     RETIRED,
@@ -146,9 +147,10 @@ def agree(ledger: Ledger, subject: str, local: Local, *, is_in_files: bool) -> N
     elif subject in entries:
         draft.put(subject, local.value)
     elif entries.keys() - {RETIRED + subject}:
-        name, facets = subject.removeprefix(USER), map(json.loads, (local.shared, local.value))
+        name = subject.removeprefix(USER)
+        before, after = map(json.loads, (local.shared, local.value))
         known = users.users_in(draft).get(name, {})
-        users.record_change(draft, name, known, *facets, is_in_file=True)
+        users.record_change(draft, name, known, before, after, DROPPED)
     if is_in_files or not has_command:
         draft.trim()
         draft.put(RETIRED + subject, fingerprint(_changes(draft.entries)))
@@ -164,7 +166,8 @@ def rebase_user(ledger: Ledger, name: str, facets: users.Facets) -> users.Facets
     """Replace a retired user's entries with `facets`, as the base for a command. Return them."""
     entries = entries_of(ledger, [USER + name])[USER + name]
     known = users.by_user((key, one.value) for key, one in entries.items()).get(name, {})
-    base, stamp = dict.fromkeys(known, REMOVED) | facets, _latest(entries) + 1
+    base = known | dict.fromkeys(users.live(known), DROPPED if facets else REMOVED) | facets
+    stamp = _latest(entries) + 1
     ledger.merge({users.key_of(name, facet): Entry(stamp, x) for facet, x in base.items()})
     return base
 

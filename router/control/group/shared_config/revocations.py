@@ -1,9 +1,14 @@
 """Keeps a group's files from granting what it has revoked, and revokes what they drop. No I/O.
 
 1. Wherever a member follows its files (local_values.py), it takes only what `admitted` leaves.
-2. A member that finds a user removed from its files deletes that user, as a command would.
-3. A member on a new volume sees no edit. So the ledger marks each facet that is in some member's
-   files, and a marked facet that is in none of them any more is revoked.
+2. A user that is removed from files is deleted on all members once no file has it. Until then the
+   removal is a local edit, so one broken file cannot take the group's users.
+3. A member on a new volume sees no edit. So the ledger marks each facet that is in the files, and
+   one that was in all of them and is now in none is removed. If only some files had it, that also
+   takes an edit, because replacing those machines must lose nothing.
+4. Files rotate passwords freely: a password that they drop is not revoked.
+5. A rollback of all files restores a user that files deleted. It also restores a revoked password,
+   if the user would otherwise be left with one that has gone from all files.
 
 A mark has the timestamp of the user's entry, so it lapses when a command grants the facet anew.
 """
@@ -11,15 +16,17 @@ A mark has the timestamp of the user's entry, so it lapses when a command grants
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from protocol.settings.words import bytes_of
 from router.acl.rules import RuleError, Rules
 from router.control.group.shared_config import local_values, users
 from router.control.group.shared_config.ledger import (
+    ACL_LOAD,
+    DROPPED,
     EXISTS,
     FILED,
     REMOVED,
@@ -30,10 +37,13 @@ from router.control.group.shared_config.ledger import (
     Ledger,
     fingerprint,
 )
-from router.control.group.shared_config.record import Local, Record, View
+from router.control.group.shared_config.record import Local, View
 from router.control.group.shared_config.users import ENABLED, RULES, YES, Facets, is_credential
 
 Pairs = set[tuple[str, str]]
+
+IN_ALL: Final = "all"
+ADMIN_RULES: Final = json.dumps(["+acl|setuser"])
 
 
 class Filed(NamedTuple):
@@ -42,7 +52,9 @@ class Filed(NamedTuple):
     is_anywhere: bool
     common: Facets  # those in all files
     user: Facets  # the same, completed from this member's files, except for passwords
-    gone: set[str]  # the marked facets that are in no file
+    gone: set[str]  # the facets that have been taken out of the files, and are in none now
+    replaced: set[str]  # those of them that were in all files
+    is_edited: bool  # this member has seen an edit
 
 
 @dataclass(eq=False, repr=False)
@@ -58,8 +70,7 @@ class Revocations:
         returns only with a new password, which an outdated file cannot have.
         """
         current, is_deleted = users.effective(known), known.get(EXISTS, "").startswith(REMOVED)
-        revoked = {x for x in _credentials(facets) if is_deleted or x not in users.live(known)}
-        revoked &= known.keys()
+        revoked = {x for x in _credentials(facets) if _is_revoked(known, x)}
         result = {facet: value for facet, value in facets.items() if facet not in revoked}
         if not _credentials(result):
             if is_deleted:
@@ -93,74 +104,82 @@ class Revocations:
                 if facet not in after and users.key_of(name, facet) not in ledger.entries:
                     ledger.put(users.key_of(name, facet), REMOVED)
 
-    def delete_removed(self, files: View, stored: Record, spared: Collection[str]) -> list[str]:
-        """Delete the users that have left this member's files since `stored`. Return their names.
+    def compare_files(
+        self,
+        files: Sequence[View],
+        local: Mapping[str, Local],
+        logins: Pairs,
+        present: Iterable[tuple[str, Facets]],
+    ) -> list[str]:
+        """Mark what the members' `files` have, and follow what has changed in all. O(ledger)
 
-        The `spared` users, and those that only this member had, are just local edits.
+        `logins` has each (user, facet) with which members log in to each other, and `present` has
+        the users in effect. Return the names of the users that have changed.
         """
-        old, new, written = (
-            users.by_user(one.items())
-            for one in (stored.current, files, stored.writing or stored.current)
+        suspects = self._suspects(files, local)
+        leaving = {name for name, one in suspects.items() if not one.is_anywhere}
+        keeps_admin = not leaving or any(
+            self._is_admin(x) for name, x in present if name not in leaving
         )
-        known = users.users_in(self._ledger)
-        names = [
-            name
-            for name in sorted((old.keys() & written.keys()).difference(new, spared))
-            if USER + name not in stored.local or json.loads(stored.local[USER + name].shared)
-            if self.admitted(name, old[name], known.get(name, {}))
-        ]
-        with self._drafts(names) as drafts:
-            for name, draft in drafts.items():
-                _suggest(draft, name, old[name])
-                facets = users.users_in(draft)[name]
-                # Date it as early as a command can be, so that a later grant wins.
-                draft.highest = max(draft.highest, local_values.COMMAND_STAMP_MIN)
-                users.record_change(draft, name, facets, facets, {}, is_in_file=True)
-        return names
-
-    def compare_files(self, files: Sequence[View], logins: Pairs) -> list[str]:
-        """Mark what all members' `files` have, and revoke what has left them. O(ledger)
-
-        `logins` has each (user, facet) with which members log in to each other. Return the names of
-        the users that have changed.
-        """
-        members = [users.by_user(one.items()) for one in files]
-        known_users, marks = users.users_in(self._ledger), self.marks()
-        suspects: dict[str, Filed] = {}
-        for name in sorted(set(marks).union(*members)):
-            lines = [set(one.get(name, {}).items()) for one in members]
-            anywhere, common = set.union(*lines), set.intersection(*lines)
-            known = known_users.get(name, {})
-            self._mark(name, known, anywhere, common)
-            gone = {x for x in marks.get(name, ()) if (x, known.get(x, YES)) not in anywhere}
-            if gone or (common and known and not users.effective(known)):
-                own = {facet: value for facet, value in lines[0] if not is_credential(facet)}
-                suspects[name] = Filed(bool(anywhere), dict(common), own | dict(common), gone)
         changed = []
         with self._drafts(suspects) as drafts:
             for name, draft in drafts.items():
                 needed = {facet for user, facet in logins if user == name}
-                if self._follow(draft, name, suspects[name], needed):
+                if self._follow(draft, name, suspects[name], needed, keeps_admin=keeps_admin):
                     changed.append(name)
         return changed
 
-    def _follow(self, draft: Ledger, name: str, filed: Filed, needed: set[str]) -> bool:
+    def _suspects(self, files: Sequence[View], local: Mapping[str, Local]) -> dict[str, Filed]:
+        """Update the marks. Return the users that the files may have changed."""
+        members = [users.by_user(one.items()) for one in files]
+        known_users, marks = users.users_in(self._ledger), self.marks()
+        edits = {x.removeprefix(USER): one for x, one in local.items() if x.startswith(USER)}
+        is_loaded, suspects = ACL_LOAD in self._ledger.entries, {}
+        for name in sorted(set(marks).union(edits, *members)):
+            lines = [set(one.get(name, {}).items()) for one in members]
+            anywhere, common = set.union(*lines), set.intersection(*lines)
+            known, marked = known_users.get(name, {}), marks.get(name, {})
+            self._mark(name, known, anywhere, common)
+            # Only a file that had a user can lose it by an edit, so that needs no mark.
+            filed = marked.keys() | (users.live(known).keys() & {EXISTS})
+            missing = {x for x in filed if (x, known.get(x, YES)) not in anywhere}
+            replaced = {x for x in missing if marked.get(x) == IN_ALL}
+            gone = replaced | (missing & _edited_out(edits.get(name)))
+            if gone or (common and (known or is_loaded) and not users.effective(known)):
+                user = {x: text for x, text in lines[0] if not is_credential(x)} | dict(common)
+                suspects[name] = Filed(
+                    bool(anywhere), dict(common), user, gone, replaced, name in edits
+                )
+        return suspects
+
+    def _follow(
+        self, draft: Ledger, name: str, filed: Filed, needed: set[str], *, keeps_admin: bool
+    ) -> bool:
         """Update a user's entries in `draft` from the files. Return whether they have changed."""
         known = users.users_in(draft).get(name, {})
         is_commanded = local_values.is_commanded(draft, USER + name)
         before = users.effective(known)
-        if not (known or is_commanded):
-            before = filed.user | dict.fromkeys(filed.gone, YES)
-        if not filed.is_anywhere:  # unless a command has created the user again
-            after = before if is_commanded and EXISTS not in filed.gone else {}
+        if not (known or is_commanded):  # the files alone define this user
+            if filed.is_anywhere:
+                return False
+            before = dict.fromkeys(filed.gone, YES)
+        is_in_files = True
+        if not filed.is_anywhere:
+            is_vital = is_commanded and (needed or (not keeps_admin and self._is_admin(before)))
+            is_created_again = is_commanded and EXISTS not in filed.gone
+            after = before if is_vital or is_created_again else {}
         elif before:
-            after = self._without(before, filed.gone, known, filed.common, needed)
-        else:  # the files may have created a deleted user again
+            # New volumes alone undo no command's revocation.
+            may_roll_back, is_in_files = filed.is_edited or not is_commanded, not is_commanded
+            after = self._without(before, filed, known, needed, may_roll_back=may_roll_back)
+        elif not known or known.get(EXISTS) == DROPPED:  # no command has deleted this user
+            after = filed.user if _credentials(filed.common) else {}
+        else:  # the files may have created it again
             after = {} if is_commanded else self.admitted(name, filed.user, known)
         if after != before:
             _suggest(draft, name, before)
             local = Local(local_values.user_text(after), local_values.user_text(before), WEAK)
-            local_values.agree(draft, USER + name, local, is_in_files=not filed.is_anywhere)
+            local_values.agree(draft, USER + name, local, is_in_files=is_in_files)
         return after != before
 
     @contextmanager
@@ -172,19 +191,25 @@ class Revocations:
         self._ledger.merge({a: b for one in drafts.values() for a, b in one.entries.items()})
 
     def _without(
-        self, user: Facets, gone: set[str], known: Facets, common: Facets, needed: set[str]
+        self, user: Facets, filed: Filed, known: Facets, needed: set[str], *, may_roll_back: bool
     ) -> Facets:
-        """Return `user` with the facets that are `gone` replaced by those `common` to all files.
+        """Return `user` with the facets that are gone replaced by those common to all files.
 
-        The last password stays, and so do the `needed` ones, unless the files have a new one.
+        The last password stays, and so do the `needed` ones, unless the files have another.
         """
-        result = dict(user)
-        if dropped := gone.intersection(_credentials(user)):
-            added = {x: YES for x in _credentials(common) if known.get(x, YES) == YES}
-            kept = _credentials(user).keys() - dropped
-            if added.keys() - user.keys() or (kept and needed.isdisjoint(dropped)):
-                result = {x: text for x, text in user.items() if x not in dropped} | added
-        for facet in gone & user.keys() & common.keys() & {ENABLED, RULES}:
+        result, common = dict(user), filed.common
+        if dropped := filed.gone.intersection(_credentials(user)):
+            rest = {x: text for x, text in user.items() if x not in dropped}
+            added = {x: YES for x in _credentials(common) if not _is_revoked(known, x)}
+            if added.keys() - user.keys() or (_credentials(rest) and needed.isdisjoint(dropped)):
+                result = rest | added
+            elif (
+                may_roll_back
+                and dropped <= filed.replaced
+                and _credentials(common).keys() - user.keys()
+            ):
+                result = rest | _credentials(common)
+        for facet in filed.gone & user.keys() & common.keys() & {ENABLED, RULES}:
             if not self._allows_more(facet, common[facet], user[facet]):
                 result[facet] = common[facet]
         return result
@@ -193,21 +218,26 @@ class Revocations:
         """Mark the facets that the whole group has. Undoing one member's edit revokes nothing."""
         ledger = self._ledger
         for facet, value in anywhere:
-            is_shared = value == YES and (facet, value) in common
-            if known[facet] == value if facet in known else is_shared:
+            is_common = (facet, value) in common
+            if known[facet] == value if facet in known else is_common and value == YES:
                 stamp, _ = ledger.entries.get(users.key_of(name, facet), (WEAK, ""))
-                ledger.keep_later(f"{FILED}{name} {facet}", Entry(stamp, ""))
+                ledger.keep_later(f"{FILED}{name} {facet}", Entry(stamp, IN_ALL * is_common))
 
-    def marks(self) -> dict[str, set[str]]:
-        """Return the facets whose marks have not lapsed, by user. O(ledger)"""
-        entries, marks = self._ledger.entries, dict[str, set[str]]()
+    def marks(self) -> dict[str, dict[str, str]]:
+        """Return the marks that have not lapsed, by user and facet. O(ledger)"""
+        entries, marks = self._ledger.entries, dict[str, dict[str, str]]()
         for key, mark in entries.items():
             if key.startswith(FILED):
                 name, _, facet = key.removeprefix(FILED).partition(" ")
                 stamp, value = entries.get(users.key_of(name, facet), (WEAK, YES))
                 if stamp <= mark.stamp and not value.startswith(REMOVED):
-                    marks.setdefault(name, set()).add(facet)
+                    marks.setdefault(name, {})[facet] = mark.value
         return marks
+
+    def _is_admin(self, user: Facets) -> bool:
+        """Whether someone can log in as `user` and grant rights."""
+        can_log_in = user.get(ENABLED) == "on" and bool(_credentials(user))
+        return can_log_in and not self._allows_more(RULES, ADMIN_RULES, user[RULES])
 
     def _allows_more(self, facet: str, first: str, second: str) -> bool:
         """Whether one value of the facet ENABLED or RULES may allow what another does not."""
@@ -235,6 +265,19 @@ def _words(rules: Iterable[object]) -> list[bytes]:
 
 def _credentials(facets: Facets) -> Facets:
     return {facet: value for facet, value in facets.items() if is_credential(facet)}
+
+
+def _is_revoked(known: Facets, credential: str) -> bool:
+    if known.get(EXISTS, "").startswith(REMOVED):
+        return credential in known
+    return known.get(credential) == REMOVED
+
+
+def _edited_out(edit: Local | None) -> set[str]:
+    """Return the group's facets that an edit of a user has removed or changed."""
+    if edit is None:
+        return set()
+    return {facet for facet, _ in json.loads(edit.shared).items() - json.loads(edit.value).items()}
 
 
 def _withdrawn_key(name: str, facet: str, value: str) -> str:

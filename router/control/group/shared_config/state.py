@@ -78,11 +78,10 @@ class SharedState:
         self.due = Due()
         self._revoked = Revocations(self.ledger, acl.rules)
         files = view_of(config.loaded, acl.loaded)
-        if stored:
-            self._delete_removed(files, stored)
         self.local = local_values.after_reading(files, stored, self.ledger) if stored else {}
         self.record = Record(monitors_of(config), {}, files, None, self.local)
         self._note_file_users()
+        self._keep_former_masteruser()
         self._compared: object = None  # what `compare_files` has last seen
         self.revocations = 0  # how many changes on this server may have invalidated a login
         self._hinted: list[Login] = []
@@ -103,13 +102,15 @@ class SharedState:
 
     # The config and ACL files
 
-    def _delete_removed(self, files: View, stored: Record) -> None:
-        # Until all files have another masteruser, the other members still need the old one.
-        in_file = {key: Entry(WEAK, text) for key, text in stored.current.items()}
-        spared = {_user_of(one) for one, _ in _logins_in(in_file | self.ledger.entries)}
-        if names := self._revoked.delete_removed(files, stored, spared):
-            subjects = labels(USER + name for name in names)
-            logger.warning("The files no longer have %s: deleted on all members", subjects)
+    def _keep_former_masteruser(self) -> None:
+        """If the files replace the masteruser with a revoked one, keep it for the other members."""
+        subject = USER + _user_of(self.login)
+        in_file = self._in_files([subject])
+        if json.loads(in_file[subject]) and not json.loads(self._admitted(in_file)[subject]):
+            former = {USER + _user_of(one) for one, _ in _logins_in(self.ledger.entries)}
+            for subject in former.intersection(self.local):
+                if not json.loads((one := self.local[subject]).value):
+                    self.local[subject] = one._replace(value=one.shared)
 
     def _note_file_users(self) -> None:
         files = self.record.current
@@ -117,7 +118,7 @@ class SharedState:
         self.file_users_hash = fingerprint(self.file_users)
 
     def compare_files(self, others: Sequence[View]) -> bool:
-        """Revoke what has left every member's files. Return whether the ledger has changed.
+        """Follow what all members' files have changed. Return whether the ledger has changed.
 
         `others` has each other member's `file_users`, taken while its ledger was equal to this one.
         """
@@ -127,9 +128,12 @@ class SharedState:
         self._compared = digest, files
         logins = self.login, *self._commanded_logins()[:1]
         needed = {(_user_of(one), f"#{hashed(bytes_of(one[1])).decode()}") for one in logins}
-        names = self._revoked.compare_files(files, needed)
+        # A file without this member's own login is broken, so its edits stay on this member.
+        edits = self.local if self.accepts(self.login) else {}
+        present = ((text_of(name), self.facets(name)) for name in self._definitions)
+        names = self._revoked.compare_files(files, edits, needed, present)
         if subjects := [USER + name for name in names]:
-            logger.info("All members' files have changed %s", labels(subjects))
+            logger.warning("All members' files have changed %s", labels(subjects))
             self._review_users(subjects)
             self._refresh()
         return self.ledger.digest != digest
@@ -272,9 +276,9 @@ class SharedState:
             self._revoked.note_command(name, before, after, self.file_users, marks.get(name, ()))
             if USER + name in self._retired:
                 known[name] = local_values.rebase_user(self.ledger, name, before)
-            users.record_change(
-                self.ledger, name, known.get(name, {}), before, after, is_in_file=name in in_files
-            )
+            # A restart could bring back a user that a file defines, so that deletion is kept.
+            tombstone = REMOVED if name in in_files else EXPENDABLE
+            users.record_change(self.ledger, name, known.get(name, {}), before, after, tombstone)
         self._refresh(is_in_effect=True)
 
     def record_settings(self, names: Iterable[str]) -> None:

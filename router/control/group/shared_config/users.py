@@ -14,7 +14,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from router.control.group.shared_config.ledger import EXISTS, EXPENDABLE, REMOVED, USER, Ledger
+from router.control.group.shared_config.ledger import DROPPED, EXISTS, REMOVED, USER, Ledger
 
 ENABLED: Final = "enabled"
 RULES: Final = "rules"
@@ -117,23 +117,27 @@ def has_restricted(ledger: Ledger, stamp: int) -> bool:
 
 
 def record_change(
-    ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
+    ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, tombstone: str
 ) -> None:
     """Record a change to the ACL user `name` in `ledger`, the sentinel group's shared map.
 
     `before` and `after` are the user's properties on this server, and `known` are those in the
-    ledger. An empty `after` deletes the user. `is_in_file` means that a config or ACL file defines
-    the user.
+    ledger. An empty `after` deletes the user. `tombstone` is DROPPED for an edit of files. For a
+    command, it is REMOVED if a config or ACL file defines the user, and otherwise EXPENDABLE.
     """
     old, stamp = live(known) if known else before, ledger.highest
     for facet, value in old.items():
         ledger.suggest(key_of(name, facet), value)
+    removed = DROPPED if after and tombstone == DROPPED else REMOVED
     for facet in sorted(old.keys() | after.keys()):
         if old.get(facet) != after.get(facet):
-            ledger.put(key_of(name, facet), after.get(facet, REMOVED))
-    if not after and (old or not known):
-        # A restart could bring back a user that a file defines, so that deletion is kept forever.
-        ledger.put(key_of(name, EXISTS), REMOVED if is_in_file else EXPENDABLE)
+            ledger.put(key_of(name, facet), after.get(facet, removed))
+    confirms_edit = tombstone != DROPPED and known.get(EXISTS) == DROPPED
+    if not after and (old or not known or confirms_edit):
+        for facet in sorted(known):
+            if known[facet] == DROPPED:  # a deletion revokes the former passwords too
+                ledger.put(key_of(name, facet), REMOVED)
+        ledger.put(key_of(name, EXISTS), tombstone)
     if ledger.highest == stamp:
         ledger.put(key_of(name, TOUCHED), REMOVED)
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from router.control.group.shared_config import users
-from router.control.group.shared_config.ledger import Ledger
+from router.control.group.shared_config.ledger import REMOVED, Ledger
 from tests.unit.router.control.test_shared_state import FILE, Member, meet, roll, settle
 
 pytestmark = pytest.mark.long
@@ -49,17 +49,16 @@ def test_what_a_deployment_adds_goes_with_the_files(members, command):
     assert guests(members) == {(False, 0)}
 
 
-@pytest.mark.parametrize("is_in_a_file", [False, True])
-def test_a_command_outlives_the_machines_unless_the_files_take_over(members, is_in_a_file):
+def test_a_command_outlives_the_machines_unless_all_files_agree(members):
     members[0].set_user("guest", "on >g")
     members[0].set("timeout", "7")
     settle(*members)
     for one in members[:2]:
-        one.restart(GUEST if is_in_a_file else FILE + "timeout 7\n")
+        one.restart(GUEST)
         settle(*members)
         assert not one.state.overrides
     replace_machines(members, FILE)
-    assert guests(members) == {(not is_in_a_file, 7)}
+    assert guests(members) == {(True, 7)}
 
 
 def test_a_revocation_stays_while_one_file_has_the_password(members):
@@ -103,7 +102,7 @@ def test_the_values_that_0_6_0_took_from_files_are_ignored(members):
     stored = Ledger(lambda: 0, {})
     stored.put("set timeout", "7")
     facets = Member("d", GUEST).state.facets(b"guest")
-    users.record_change(stored, "guest", {}, {}, facets, is_in_file=True)
+    users.record_change(stored, "guest", {}, {}, facets, REMOVED)
     members[0].state.merge(stored.entries)
     roll(members, FILE)
     assert guests(members) == {(False, 0)}
@@ -120,3 +119,20 @@ def test_without_commands_and_revocations_a_member_is_what_its_file_says(members
             one.restart(text, wipe=rng.random() < 0.3)
             settle(*members)
             assert all(x.state.view() == views[x.file.read_text()] for x in members)
+
+
+@pytest.mark.parametrize("is_rolling", [False, True])
+@pytest.mark.parametrize("seed", range(6))
+def test_without_commands_the_group_is_what_all_files_say(members, seed, is_rolling):
+    rng = random.Random(seed)
+    texts = FILE, GUEST, GUEST.replace("old", "new").replace(">g", ">h"), "hz 30"
+    views = {text: Member("d", text).state.view() for text in texts}
+    settle(*members)
+    for _ in range(8):
+        text = rng.choice(texts)
+        for one in members:
+            one.restart(text, wipe=is_rolling and rng.random() < 0.3)
+            if is_rolling:
+                settle(*members)
+        settle(*members)
+        assert [one.state.view() for one in members] == [views[text]] * 3

@@ -186,7 +186,6 @@ def test_acl_load_means_exactly_its_file_on_every_member(pair, sender, local):
     pair[0].set_user("app", "<p >next")
     settle(*pair)
     restart(pair[1], local)
-    meet(*pair)  # as at every start
     load(members[sender], APP)
     for one in members:
         settle(*members)

@@ -1,4 +1,4 @@
-"""In a group, a revocation stays until a command grants again, and files can revoke too."""
+"""In a group, a revocation stays whatever one file says, and files can revoke and roll back."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from router.acl.rules import hashed
 from router.control.group.shared_config import users
 from tests.support.soak import scaled
 from tests.unit.router.control.test_shared_state import FILE, Member, meet, roll, settle
@@ -52,8 +53,10 @@ REVOCATIONS = {
 
 
 @WIPES
-@pytest.mark.parametrize("outdated", [1, 3])
-@pytest.mark.parametrize("kind", REVOCATIONS)
+@pytest.mark.parametrize(
+    ("kind", "outdated"),
+    [(kind, count) for kind in REVOCATIONS for count in (1, 2 if kind == "password" else 3)],
+)
 def test_no_outdated_file_undoes_a_revocation_but_a_command_does(kind, outdated, wipe):
     members, (rules, edited) = group(GUEST), REVOCATIONS[kind]
     members[0].set_user("guest", rules) if rules else members[0].delete("guest")
@@ -78,7 +81,7 @@ def test_no_outdated_file_undoes_a_revocation_but_a_command_does(kind, outdated,
 @WIPES
 @pytest.mark.parametrize("savers", [1, 2, 3])
 @pytest.mark.parametrize("grant", ["user", "password", "command", "on"])
-def test_files_reverse_a_grant_that_some_members_have_saved(grant, savers, wipe):
+def test_files_reverse_a_saved_grant_unless_only_its_machines_were_replaced(grant, savers, wipe):
     text = REVOCATIONS[{"user": "delete", "on": "off"}.get(grant, grant)][1]
     members = group(text)
     members[1].set_user("guest", "on >g ~* +flushall")
@@ -88,28 +91,126 @@ def test_files_reverse_a_grant_that_some_members_have_saved(grant, savers, wipe)
     settle(*members)
     assert all(flushers(members))
     deploy(members, text, wipe)
-    assert not any(flushers(members))
+    assert flushers(members) == [wipe and savers < 3] * 3
     assert not any(one.state.overrides for one in members)
 
 
 @WIPES
-@pytest.mark.parametrize("edited", [FILE, REVOCATIONS["password"][1]], ids=["user", "password"])
-def test_what_has_left_all_files_stays_revoked(edited, wipe):
+def test_a_user_that_has_left_all_files_stays_revoked(wipe):
     members = group(GUEST)
-    deploy(members, edited, wipe)
-    deploy(members, GUEST, wipe, only=members[:1])
+    deploy(members, FILE, wipe)
+    deploy(members, GUEST, wipe, only=members[:2])
     assert logins(members) == [False] * 3
-    assert logins(members, password="h") == [edited != FILE] * 3
     deploy(members, GUEST.replace(">g", ">fresh"), wipe)
+    deploy(members, GUEST, wipe, only=members[:1])
     assert (logins(members), logins(members, password="fresh")) == ([False] * 3, [True] * 3)
 
 
-def test_removing_a_user_from_one_file_revokes_it_everywhere(caplog):
+@WIPES
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_all_files_restore_a_user_that_no_command_has_deleted(is_confirmed, wipe):
     members = group(GUEST)
-    deploy(members, FILE, False, only=members[:1])
-    roll(members, None)
-    assert logins(members) == [False] * 3
-    assert "no longer have user 'guest'" in caplog.text
+    deploy(members, FILE, wipe)
+    if is_confirmed:
+        members[0].delete("guest")
+        settle(*members)
+    deploy(members, GUEST, wipe)
+    assert logins(members) == [not is_confirmed] * 3
+
+
+@WIPES
+@pytest.mark.parametrize("history", ["none", "command", "ACL LOAD"])
+def test_files_roll_a_password_back(history, wipe):
+    members = a, *_ = group(GUEST)
+    if history != "none":
+        a.set_user("guest", "+set") if history == "command" else a.state.record_load()
+        settle(*members)
+    deploy(members, GUEST.replace(">g", ">h"), wipe)
+    deploy(members, GUEST, wipe, only=[a])
+    assert wipe or a.accepts("guest", "g")  # its probes need that for the rollout to go on
+    deploy(members, GUEST, wipe, only=members[1:])
+    assert (logins(members), logins(members, password="h")) == ([True] * 3, [False] * 3)
+
+
+@WIPES
+@pytest.mark.parametrize("is_saved", [False, True], ids=["edited in", "saved"])
+def test_only_a_rollback_of_all_files_undoes_a_rotation_by_command(is_saved, wipe):
+    members = a, *_ = group(FILE)
+    a.set_user("default", "resetpass >new")
+    a.set("masterauth", "new")
+    settle(*members)
+    for one in members:
+        one.rewrite() if is_saved else one.restart(FILE.replace("old", "new"))
+        settle(*members)
+    for one in members:
+        assert logins(members, "default", "old") == [False] * 3
+        deploy(members, FILE, wipe, only=[one])
+    expected = "new" if is_saved and wipe else "old"  # new machines alone undo no command
+    for one in members:
+        accepted = [x for x in ("", "old", "new") if one.accepts("default", x)]
+        assert (accepted, one.state.login) == ([expected], ("", expected))
+
+
+@pytest.mark.parametrize("broken", ["", FILE], ids=["empty", "without the user"])
+def test_one_wrong_file_takes_no_user_from_the_other_members(broken):
+    members = a, *_ = group(GUEST)
+    deploy(members, broken, False, only=[a])
+    assert logins(members) == [False, True, True]
+    deploy(members, GUEST, False, only=[a])
+    assert logins(members) == logins(members, "app", "a1") == [True] * 3
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_removing_a_user_from_its_only_file_revokes_it_everywhere(is_empty, caplog):
+    members = a, *_ = group(FILE)
+    a.set_user("guest", "on >g")
+    a.rewrite()
+    saved = a.file.read_text()
+    meet(*members)
+    deploy(members, "masterauth old" if is_empty else FILE, False, only=[a])
+    deploy(members, saved, False, only=[a])
+    assert logins(members) == [is_empty] * 3
+    assert ("files have changed user 'guest'" in caplog.text) != is_empty
+
+
+@pytest.mark.parametrize("savers", ["a", "ab", "abc"])
+def test_replacing_one_machine_keeps_a_user_that_a_command_created(savers):
+    members = a, *_ = group(FILE)
+    a.set_user("guest", "on >g ~* +flushall")
+    settle(*members)
+    for one in members[: len(savers)]:
+        one.rewrite()
+    settle(*members)
+    deploy(members, FILE, True, only=[a])
+    assert all(flushers(members))
+
+
+@WIPES
+@pytest.mark.parametrize("vital", ["admin", "masteruser"])
+def test_files_delete_no_commands_user_that_the_group_depends_on(vital, wipe):
+    members = a, *_ = group(FILE)
+    if vital == "admin":
+        a.set_user("guest", "on >g +@all")
+        a.set_user("default", "-acl")
+    else:
+        a.set_user("guest", "on >old")
+        a.set("masteruser", "guest")
+    settle(*members)
+    for one in members:
+        one.rewrite()
+    settle(*members)
+    template = FILE + "masteruser guest" * (vital == "masteruser")
+    deploy(members, template, wipe, only=members[1:])
+    deploy(members, template, True, only=[a])
+    assert a.accepts("guest", "g" if vital == "admin" else "old")
+
+
+def test_new_machines_get_a_user_from_all_files_after_acl_load():
+    members = group(FILE)
+    members[0].state.record_load()
+    settle(*members)
+    deploy(members, GUEST, True)
+    assert logins(members) == [True] * 3
 
 
 def test_a_member_that_lacks_a_user_deletes_its_passwords_too():
@@ -189,11 +290,10 @@ def test_the_members_keep_a_login_whatever_their_files_say(wipe):
     assert logins(members[1:], "default", "new") == [True] * 2
     roll(members, FILE.replace("old", "new"))
     deploy(members, FILE.replace("old", "third"), wipe)
-    for text in None, FILE:
-        deploy(members, text, wipe, only=[a])
-        for one in members:
-            accepted = [x for x in ("", "old", "new", "third") if one.accepts("default", x)]
-            assert (accepted, one.state.login) == (["third"], ("", "third"))
+    deploy(members, None, wipe, only=[a])
+    for one in members:
+        accepted = [x for x in ("", "old", "new", "third") if one.accepts("default", x)]
+        assert (accepted, one.state.login) == (["third"], ("", "third"))
 
 
 def test_the_old_masteruser_works_until_it_has_left_all_files():
@@ -204,6 +304,18 @@ def test_the_old_masteruser_works_until_it_has_left_all_files():
     deploy(members, new, False, only=members[2:])
     deploy(members, old, False, only=members[2:])
     assert logins(members, "r1", "old") == [False] * 3
+
+
+def test_the_members_can_log_in_to_each_other_to_roll_the_masteruser_back():
+    old, new = (f"masteruser {x}\nmasterauth p\nuser {x} on >p +@all\n" for x in ("r1", "r2"))
+    members = group(old + "user default off")
+    deploy(members, new + "user default off", False)
+    for one in members:
+        one.restart(old + "user default off")
+    assert all(any(map(b.state.accepts, a.state.logins())) for a in members for b in members)
+    settle(*members)
+    assert (logins(members, "r1", "p"), logins(members, "r2", "p")) == ([True] * 3, [False] * 3)
+    assert {one.state.login for one in members} == {("r1", "p")}
 
 
 @pytest.mark.parametrize(
@@ -230,13 +342,14 @@ def test_rules_are_compared_by_what_they_allow(first, second, allows_more):
 
 
 @pytest.mark.parametrize("seed", range(scaled(6, 200)))
-def test_a_password_that_no_member_accepts_any_more_never_returns_with_a_file(seed):
+def test_a_password_that_a_command_revoked_never_returns_with_only_some_files(seed):
     rng, members = random.Random(seed), group(GUEST)
-    texts, passwords, revoked, shared = [FILE, GUEST], ["g"], set(), {"g"}
+    texts, passwords, revoked = [FILE, GUEST], ["g"], set()
     for step in range(14):
         one, fresh = rng.choice(members), f"p{step}"
         passwords.append(fresh)
-        match rng.randrange(7):
+        shared = {x for x in passwords if all(logins(members, password=x))}
+        match action := rng.randrange(7):
             case 0:
                 one.set_user("guest", f"on {rng.choice(['', 'resetpass'])} >{fresh}")
             case 1:
@@ -251,9 +364,12 @@ def test_a_password_that_no_member_accepts_any_more_never_returns_with_a_file(se
                 deploy(members, rng.choice(texts), rng.random() < 0.3, rng.choice([[one], None]))
         settle(*members)
         accepted = {x: logins(members, password=x) for x in passwords}
-        assert not [x for x in revoked if any(accepted[x])], f"step {step}"
-        if not any(x.state.overrides for x in members):
-            shared |= {x for x in passwords if all(accepted[x])}
+        filed = set.intersection(*(set(x.state.file_users) for x in members))
+        returned = {x for x in revoked if any(accepted[x])}
+        keys = {users.key_of("guest", f"#{hashed(x.encode()).decode()}") for x in returned}
+        assert keys <= filed, f"step {step}"
+        revoked -= returned
+        if action < 2:
             revoked |= {x for x in shared if not any(accepted[x])}
         digests = {x.state.ledger.digest for x in members}
         settle(*members)
