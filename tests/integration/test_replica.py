@@ -367,6 +367,18 @@ def test_a_bad_rdb_stops_the_link_and_keeps_the_data(replica, scripted, mode, rd
     assert call(replica, "GET", "k") == bulk(b"old")
 
 
+def test_only_a_reader_of_all_keys_sees_the_key_that_stopped_the_link(replica, scripted) -> None:
+    scripted.full_sync(rdb_with(b"\x10\x06hidden\x03bad"))
+    assert "hidden" in stop_reason(replica)
+    with replica.client() as client:
+        client.call("ACL", "SETUSER", "metrics", "on", ">secret", "+info")
+        assert client.call("AUTH", "metrics", "secret") == b"+OK\r\n"
+        for sections in (), ("replication",), ("everything",):
+            reply = client.call("INFO", *sections)
+            assert b"master_link_error:Bad data" in reply
+            assert b"hidden" not in reply
+
+
 def test_swapdb_serves_the_old_data_until_a_load_succeeds(replica, scripted) -> None:
     configure(replica, "repl-diskless-load", "swapdb")
     scripted.full_sync(rdb_with())

@@ -155,7 +155,12 @@ def replication_state(
     figures: Figures, supervisor: Supervisor, replication: Replication, failover: Failover
 ) -> Fields:
     state = replication.describe(failover.state)
-    return replication_fields(state, figures.replication, supervisor.plan.health)
+    fields = replication_fields(state, figures.replication, supervisor.plan.health)
+    if figures.names_keys or not figures.replication.link.stopped:
+        return fields
+    # The reason for a stopped link can quote the primary's data.
+    hidden = {"master_link_error": "Bad data from MASTER, check the server log"}
+    return [(name, hidden.get(name, value)) for name, value in fields]
 
 
 def cluster(config: Config, bus: Bus | None) -> Fields:

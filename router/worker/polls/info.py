@@ -105,9 +105,11 @@ class InfoView:
     def set_status(self, status: Status) -> bool:
         """Build INFO's Replication section from `status`, for the next call of `text()`.
 
-        Return False if shared memory holds no confirmed role. The router must then answer the INFO
-        itself.
+        Return False if shared memory holds no confirmed role, or if the link has stopped, since not
+        every user may see why. The router must then answer the INFO itself.
         """
+        if status.link.stopped:
+            return False
         role = self._sources.role
         if (state := role.confirmed_state) is not None:
             self._replication = role.section(state, status)

@@ -235,7 +235,8 @@ class Polls:
                 return None
             if view is None:
                 return self._role.reply(state, state.status)
-            view.set_status(state.status)
+            if not view.set_status(state.status):
+                return None
         if not view.is_ready(now, active_at, lag_ns):
             return None
         return verbatim(view.text(), session.resp)
