@@ -212,6 +212,13 @@ class SetMachine(RuleBasedStateMachine):
             elif encoding == LISTPACK and which != 1:
                 assert len(wanted) <= self.limits.entries
 
+    @rule(key=keys, member=st.sampled_from([b"7", b"m"]))
+    def store_one(self, key: bytes, member: bytes) -> None:
+        self.models.pop(key, None)
+        self.shard.call("DEL", key)
+        self.add(key, [member])
+        self.store(key, [key], 0)
+
     @precondition(lambda self: self.models)
     @rule(key=keys, to=keys)
     def copy(self, key: bytes, to: bytes) -> None:

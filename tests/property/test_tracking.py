@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import bisect
+
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from tests.probes.methods import set_current_client, take_invalidations, track
 
 from protocol.slots import SLOTS
@@ -81,7 +83,7 @@ class TrackingMachine(RuleBasedStateMachine):
         for key in keys:
             readers = self.read.setdefault(key, [])
             if client not in readers:
-                readers.append(client)
+                bisect.insort(readers, client)
 
     @rule(client=CLIENTS, key=KEYS, event=st.sampled_from([b"set", b"del", b"expired"]))
     def change(self, client: int, key: bytes, event: bytes) -> None:
@@ -96,6 +98,11 @@ class TrackingMachine(RuleBasedStateMachine):
         self.context.notify(key, b"keymiss")
         self.context.notify(key, b"new")
         assert not any(self.told().values())
+
+    @precondition(lambda self: self.read)
+    @rule(data=st.data())
+    def forget_a_reader(self, data: st.DataObject) -> None:
+        self.forget(data.draw(st.sampled_from(sorted(set().union(*self.read.values())))))
 
     @rule(client=CLIENTS)
     def forget(self, client: int) -> None:

@@ -11,8 +11,11 @@ import contextlib
 import sys
 from collections.abc import Generator, Iterator
 from types import CodeType
+from unittest.mock import patch
 
 import pytest
+from hypothesis.internal.conjecture import providers
+from hypothesis.internal.constants_ast import Constants
 from hypothesis.stateful import RuleBasedStateMachine
 
 TOOL = 4  # a sys.monitoring ID that neither debuggers, coverage.py nor Hypothesis use
@@ -88,6 +91,9 @@ def pytest_runtest_makereport(
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     if (machine := seeded_machine(item)) is None:
         return (yield)
-    with traced(str(item.path)) as lines:
+    # Hypothesis also draws the literals of the modules that a test imports. The examples would then
+    # change with every edit to the product.
+    no_literals = patch.object(providers, "_get_imported_constants", return_value=Constants())
+    with traced(str(item.path)) as lines, no_literals:
         yield
     item.stash[MISSED] = list(unexecuted(machine, item.path.read_text(), lines))
