@@ -1,7 +1,7 @@
 """Client-side caching: which clients have read which keys, and the invalidations due to them.
 
     find        a client's tracker, for the commands of one run             O(1)
-    remember    it has read a key                                           O(log readers), or O(readers) if new
+    remember    it has read a key                                           O(its readers) at worst
     a change    arrives as an effect, and invalidates the key once for each reader
     listen      a process has tracking clients, and wants broadcasts for these prefixes
     flushed     a database was emptied: every listening process is told

@@ -121,8 +121,9 @@ def test_make_stops_there_and_never_breaks_the_packages_of_the_system(
 
 
 def test_make_refuses_an_environment_that_an_older_python_made(tmp_path):
-    for name in ("Makefile", "pyproject.toml"):
-        shutil.copy(ROOT / name, tmp_path)
+    (tmp_path / "tests").mkdir()
+    for name in ("Makefile", "pyproject.toml", "tests/constraints.txt"):
+        shutil.copy(ROOT / name, tmp_path / name)
     shutil.copytree(ROOT / "scripts", tmp_path / "scripts")
     (tmp_path / "sitecustomize.py").write_text("import sys\nsys.version_info = 3, 11, 0\n")
     (tmp_path / ".stamps").mkdir()

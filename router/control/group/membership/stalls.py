@@ -134,7 +134,7 @@ class StallFence:
             return BUSY_SCRIPT
         # Sentinels reconnect to another worker, and the watchdog replaces a stuck one.
         has_spare = any(worker.state == "up" for worker in supervisor.workers)
-        accepts_losses = self._config["shard-loss-policy"] == "continue"
+        accepts_losses = self._config.values["shard-loss-policy"] == "continue"
         for child in supervisor.everyone:
             is_worker = child in supervisor.workers
             if not child.joined or (is_worker and has_spare and child.state != "busy"):

@@ -35,7 +35,11 @@ class Primary:
             child=1, status=status, ready=asyncio.Event()
         )
         replication = SimpleNamespace(primary=None, is_replicated=True, replicator=replicator)
-        values = {"min-replicas-to-write": 1, "min-replicas-max-lag": 10}
+        values = {
+            "min-replicas-to-write": 1,
+            "min-replicas-max-lag": 10,
+            "shard-loss-policy": "stop",
+        }
         config = SimpleNamespace(values={**values, "sentinel-group": "main" * in_group})
         ask = self.ask if in_group else None
         self.fence = StallFence(config, supervisor, replication, self.pause, bool, ask)
