@@ -19,7 +19,7 @@ from typing import Any, Final
 from starlette.requests import Request
 
 from dashboard.connection import Connection, Credentials, Refusal, Target
-from dashboard.requests import is_local
+from dashboard.requests import is_local, is_proxied
 from protocol.settings.words import bytes_of
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -47,13 +47,20 @@ def open_addresses(values: Mapping[str, Any]) -> frozenset[Address]:
     return frozenset(found)
 
 
-def could_connect(request: Request, addresses: frozenset[Address]) -> bool:
-    """Return whether the visitor could also reach the server, which listens on `addresses`."""
+def could_connect(request: Request, addresses: frozenset[Address], *, is_protected: bool) -> bool:
+    """Return whether the visitor could also reach the server, which listens on `addresses`.
+
+    In doubt, the answer is no. The address that a proxy dialled says nothing about its visitor,
+    and whether protected mode applies depends on ACLs that the dashboard may not read.
+    """
     if is_local(request):
         return bool(addresses)
+    if is_protected:
+        return False
     dialled = ipaddress.ip_address(request.scope["server"][0])
     return any(
-        one == dialled or (one.is_unspecified and one.version == dialled.version)
+        (one == dialled and not is_proxied(request))
+        or (one.is_unspecified and one.version == dialled.version)
         for one in addresses
     )
 
@@ -62,8 +69,12 @@ class Admission:
     """Decides whether a visitor may use the dashboard's connection, given the server's settings."""
 
     def __init__(
-        self, target: Callable[[], Target], addresses: Callable[[], frozenset[Address]]
+        self,
+        target: Callable[[], Target],
+        addresses: Callable[[], frozenset[Address]],
+        is_protected: Callable[[], bool],
     ) -> None:
+        self.is_protected = is_protected
         self._target = target
         self._addresses = addresses
         self._proven: dict[bytes, float] = {}  # until when a password counts as real, by digest
@@ -75,7 +86,7 @@ class Admission:
 
         Raises Refusal if the password is wrong, and OSError if the server is unreachable.
         """
-        if could_connect(request, self._addresses()):
+        if could_connect(request, self._addresses(), is_protected=self.is_protected()):
             return
         digest = hashlib.sha256(repr((credentials.name, credentials.password)).encode()).digest()
         if not is_sign_in and time.monotonic() < self._proven.get(digest, 0):
@@ -86,6 +97,13 @@ class Admission:
         if len(self._proven) >= PROVEN_MAX:
             self._proven.popitem()
         self._proven[digest] = time.monotonic() + PROOF_SECONDS
+
+    async def is_open(self) -> bool:
+        """Return whether the default user needs no password, whatever commands it may run."""
+        try:
+            return not await self._is_real(Credentials())
+        except Refusal, OSError:
+            return False
 
     async def _is_real(self, credentials: Credentials) -> bool:
         """Return whether the password matters. A `nopass` user accepts any, so try a wrong one."""

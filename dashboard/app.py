@@ -71,7 +71,7 @@ NOT_WELCOME: Final = (
 )
 NEEDS_PASSWORD: Final = (
     "Sign in as an ACL user that has a password. The server admits clients without one only by "
-    "certificate, through a Unix socket or on another address."
+    "certificate, through a Unix socket or on another address, or is in protected mode."
 )
 TOO_MANY: Final = "Too many sign-in attempts from this address."
 HEADERS: Final = {
@@ -119,7 +119,7 @@ class SafeHeaders:
 class Pages:
     """The handlers of all HTTP routes.
 
-    `cookie` is the name of the session cookie. `is_protected` returns whether protected-mode is on.
+    `cookie` is the name of the session cookie.
     """
 
     def __init__(
@@ -128,13 +128,11 @@ class Pages:
         sessions: Sessions,
         admission: Admission,
         cookie: str,
-        is_protected: Callable[[], bool],
     ) -> None:
         self.sampler = sampler
         self.sessions = sessions
         self.admission = admission
         self.cookie = cookie
-        self.is_protected = is_protected
         self.gate = Gate()
 
     def routes(self) -> list[Route]:
@@ -190,7 +188,7 @@ class Pages:
         The server sees all dashboard connections as local, so the dashboard itself must enforce
         protected-mode and guard against DNS rebinding.
         """
-        return is_literal(request) and (is_local(request) or not self.is_protected())
+        return is_literal(request) and (is_local(request) or not self.admission.is_protected())
 
     def _read(self, handler: Handler) -> Callable[[Request], Awaitable[Response]]:
         """Wrap a handler to require a session, and to turn error replies into HTTP errors."""
@@ -297,7 +295,7 @@ class Pages:
         require_own_page(request)
         given = await body_of(request)
         credentials = Credentials(str(given.get("user", "")), str(given.get("password", "")))
-        if not self._may_skip_login(request) and await self._is_open():
+        if not self._may_skip_login(request) and await self.admission.is_open():
             raise HTTPException(403, NOT_WELCOME)
         answer = JSONResponse({})
         try:
@@ -311,15 +309,6 @@ class Pages:
         except OSError as error:
             raise HTTPException(503, public_text(error)) from None
         return answer
-
-    async def _is_open(self) -> bool:
-        """Return whether the server accepts clients without a password."""
-        try:
-            secret, _ = await self.sessions.enter(Credentials())
-        except Refusal, OSError:
-            return False
-        self.sessions.forget(secret)
-        return True
 
     async def leave(self, request: Request, session: Session) -> Response:
         """Sign out."""
@@ -416,7 +405,7 @@ class Pages:
             return await metrics.scrape(self.sampler.target, credentials, self.sampler.evidence)
 
         own = is_local(request) and is_literal(request)
-        if self.is_protected() and not own and await self._is_open():
+        if self.admission.is_protected() and not own and await self.admission.is_open():
             raise HTTPException(403, NOT_WELCOME)
         try:
             text = await self.gate.attempt(origin_of(request), scrape)

@@ -82,13 +82,12 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     sampler = Sampler(settings.target, lambda: [settings.credentials, *sessions.credentials()])
     # The port goes into the cookie name, because browsers share cookies across a host's ports.
     port = sockets[0].getsockname()[1]
-    pages = Pages(
-        sampler,
-        sessions,
-        Admission(lambda: settings.target, lambda: settings.open_addresses),
-        f"shardis_{port}",
+    admission = Admission(
+        lambda: settings.target,
+        lambda: settings.open_addresses,
         lambda: bool(settings.values["protected-mode"]),
     )
+    pages = Pages(sampler, sessions, admission, f"shardis_{port}")
     config = uvicorn.Config(
         make_app(pages),
         log_config=None,

@@ -63,12 +63,14 @@ def address_of(request: Request) -> ipaddress.IPv4Address | ipaddress.IPv6Addres
     return getattr(address, "ipv4_mapped", None) or address
 
 
-def is_local(request: Request) -> bool:
-    """Return whether the request comes from a loopback address and has no proxy headers.
+def is_proxied(request: Request) -> bool:
+    """Return whether the request has a proxy header, so that its addresses are the proxy's."""
+    return not FORWARDED.isdisjoint(request.headers.keys())
 
-    A header such as X-Forwarded-For means that a proxy on this machine may have forwarded it.
-    """
-    if not FORWARDED.isdisjoint(request.headers.keys()):
+
+def is_local(request: Request) -> bool:
+    """Return whether the request comes from a loopback address, and not through a proxy."""
+    if is_proxied(request):
         return False
     address = address_of(request)
     return address is not None and address.is_loopback

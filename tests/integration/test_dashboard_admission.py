@@ -94,8 +94,25 @@ def test_the_server_s_certificate_logs_no_visitor_in(start, certificate):
     assert browser.sign_in("default", "main").status == scrape(browser, "default:main") == 200
 
 
+def test_a_proxy_does_not_open_a_loopback_only_server(start):
+    _, browser = start("unix", "--bind", "127.0.0.1", "--protected-mode", "no")
+    assert_needs_a_password(browser, REMOTE)
+    assert scrape(browser) == 200
+
+
+@pytest.mark.parametrize(("rule", "status"), [("-info", 403), ("off", 401)])
+def test_protected_mode_holds_whatever_the_default_user_may_do(start, rule, status):
+    server, browser = start("unix", "--bind", "*", "--protected-mode", "yes")
+    assert call(server, "ACL", "SETUSER", "default", rule) == OK
+    assert browser.request("/login", {"user": "guest", "password": ""}, REMOTE).status == status
+    assert scrape(browser, "guest:", REMOTE) == status
+    assert scrape(browser, "guest:") == 200
+
+
 def test_a_server_on_another_address_than_its_dashboard(start):
     server, browser = start("unix", "--protected-mode", "no")
+    assert call(server, "CONFIG", "SET", "bind", "*") == OK
+    until(lambda: scrape(browser, headers=REMOTE) == 200)
     assert browser.request("/", headers=REMOTE).status == scrape(browser, headers=REMOTE) == 200
     assert call(server, "CONFIG", "SET", "bind", "127.0.0.2") == OK
     browser.cookies.clear()

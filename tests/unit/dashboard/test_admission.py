@@ -23,4 +23,15 @@ PLAIN = {"port": 6379, "tls-port": 0, "tls-auth-clients": "yes"}
 )
 def test_a_remote_visitor_must_have_dialled_an_address_of_the_server(bind, dialled, expected):
     scope = {"type": "http", "headers": [], "client": ("192.0.2.9", 1), "server": (dialled, 8379)}
-    assert could_connect(Request(scope), open_addresses(PLAIN | {"bind": bind})) is expected
+    addresses = open_addresses(PLAIN | {"bind": bind})
+    assert could_connect(Request(scope), addresses, is_protected=False) is expected
+    assert not could_connect(Request(scope), addresses, is_protected=True)
+
+
+@pytest.mark.parametrize("header", [b"forwarded", b"x-forwarded-for", b"x-real-ip"])
+@pytest.mark.parametrize("hop", ["127.0.0.1", "192.0.2.1"])
+def test_only_a_wildcard_address_covers_a_proxied_visitor(header, hop):
+    scope = {"type": "http", "headers": [(header, b"")], "client": (hop, 1), "server": (hop, 8379)}
+    for bind, expected in (hop, False), ("*", True):
+        addresses = open_addresses(PLAIN | {"bind": bind})
+        assert could_connect(Request(scope), addresses, is_protected=False) is expected
