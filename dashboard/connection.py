@@ -14,6 +14,7 @@ from protocol.client.reply_reader import ReplyReader
 from protocol.client.requests import encode
 from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.settings.words import bytes_of
+from sessions.net.tls_context import TlsError, client_context
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 from shardctl.diagnosis.checks.serving import BUSY
@@ -111,15 +112,17 @@ class Target:
             return cls(host, values["port"])
         if values["unixsocket"]:
             return cls(path=values["unixsocket"])
-        # Skip verification: the server is local, and its certificate may not cover this address.
-        context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
         # With tls-auth-clients-user, a certificate logs in. See admission.py for when it is needed.
         if values["tls-auth-clients"] == "yes":
-            password = bytes_of(values["tls-key-file-pass"])
-            files = values["tls-cert-file"], values["tls-key-file"]
-            context.load_cert_chain(*files, lambda: password)
+            try:
+                context = client_context({"tls-client-cert-file": "", **values})
+            except TlsError as error:
+                raise OSError(str(error)) from None
+        else:
+            context = ssl.create_default_context()
+        # Skip verification: the server is local, and its certificate may not cover this address.
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         return cls(host, values["tls-port"], context=context)
 
 
