@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import socket
 import ssl
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -104,14 +106,15 @@ class Target:
         """Create a Target from the server's config directives.
 
         The plain TCP port is preferred, then the Unix socket, then the TLS port. Raises OSError if
-        a certificate is unreadable.
+        a certificate is unreadable, or if the server listens nowhere.
         """
-        host = (values["bind"].split() or ["*"])[0].removeprefix("-")
-        host = EVERYWHERE.get(host, host)
-        if values["port"]:
+        host = _first_host(values["bind"])
+        if host and values["port"]:
             return cls(host, values["port"])
         if values["unixsocket"]:
             return cls(path=values["unixsocket"])
+        if not host:
+            raise ConnectionRefusedError("the server listens on no address")
         # With tls-auth-clients-user, a certificate logs in. See admission.py for when it is needed.
         if values["tls-auth-clients"] == "yes":
             try:
@@ -206,6 +209,18 @@ class Connection:
                 raise EOFError
             replies += self._parser.feed(data)
         return replies
+
+
+def _first_host(bind: str) -> str:
+    """Return the first `bind` address that this machine has, or "". The server skips the others."""
+    for word in bind.split():
+        host = word.removeprefix("-")
+        host = EVERYWHERE.get(host, host)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with contextlib.suppress(OSError), socket.socket(family) as probe:
+            probe.bind((host, 0))
+            return host
+    return ""
 
 
 def _refusal(text: bytes) -> Refusal:

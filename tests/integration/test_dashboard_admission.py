@@ -155,3 +155,8 @@ def test_a_new_dashboard_user_takes_over_the_sampling(start):
     settings = "dashboard-user", "admin", "dashboard-password", "secret"
     assert call(server, "CONFIG", "SET", *settings) == OK
     until(lambda: b"user=admin" in call(server, "CLIENT", "LIST"))
+
+
+def test_a_server_with_a_port_but_no_address(start):
+    _, browser = start("unix", "--bind", "")
+    assert_needs_a_password(browser)
