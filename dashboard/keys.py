@@ -67,14 +67,18 @@ async def keys_of_slot(request: Request, session: Session) -> Response:
     groups = await _key_groups(session)
     leading: list[dict[str, Any]] = []
     others: list[dict[str, Any]] = []
+    is_complete = True
     for database in map(int, databases or ("0",)):  # scan even if empty, so that ACLs apply
-        names = await _scan(session, database, slot, groups, "COUNT", KEYS_SHOWN)
+        names, is_finished = await _scan(session, database, slot, groups, "COUNT", KEYS_SHOWN)
         found = [] if wanted is None else await _find(session, database, slot, groups, wanted)
-        rest = [key for key in names if key not in found][: KEYS_SHOWN - len(others)]
+        rest = [key for key in names if key not in found]
+        room = KEYS_SHOWN - len(others)
+        is_complete &= is_finished and len(rest) <= room
         leading += await _described(session, database, found)
-        others += await _described(session, database, rest)
-    keys = (leading + others)[:KEYS_SHOWN]
-    return JSONResponse({"keys": keys, "complete": len(keys) < KEYS_SHOWN})
+        others += await _described(session, database, rest[:room])
+    keys = leading + others
+    is_complete &= len(keys) <= KEYS_SHOWN
+    return JSONResponse({"keys": keys[:KEYS_SHOWN], "complete": is_complete})
 
 
 async def _find(
@@ -88,7 +92,7 @@ async def _find(
         (kind,) = await _in_database(session, database, ("TYPE", name))
         if not isinstance(kind, Refusal):
             return [name] if kind != b"none" and key_slot(name, groups) == slot else []
-    found = await _scan(session, database, slot, groups, "MATCH", pattern, "COUNT", SEARCH_COUNT)
+    found, _ = await _scan(session, database, slot, groups, "MATCH", pattern, "COUNT", SEARCH_COUNT)
     return found[:KEYS_SHOWN]
 
 
@@ -129,8 +133,8 @@ async def _in_database(session: Session, database: int, *commands: Sequence[Word
 
 async def _scan(
     session: Session, database: int, slot: int, groups: KeyGroups, *options: Word
-) -> list[bytes]:
-    """Return keys from one slot of a database, using SCAN with `options`. Raises Refusal.
+) -> tuple[list[bytes], bool]:
+    """SCAN one slot with `options`. Return its keys, and whether that is all. Raises Refusal.
 
     The scan stops once it has KEYS_SHOWN keys, or after SCAN_STEPS_MAX calls. `groups` has the
     server's hashing rules, which are needed to compute a key's slot.
@@ -143,9 +147,11 @@ async def _scan(
             raise reply
         cursor = int(reply[0])
         found += [key for key in reply[1] if key_slot(key, groups) == slot]
-        if cursor == 0 or cursor % SLOTS != slot or len(found) >= KEYS_SHOWN:
+        if cursor == 0 or cursor % SLOTS != slot:
+            return found, True
+        if len(found) >= KEYS_SHOWN:
             break
-    return found
+    return found, False
 
 
 async def top_keys(request: Request, session: Session) -> Response:

@@ -162,7 +162,7 @@ export async function open(slot, first) {
   try {
     if (owners[slot] in silent) throw new Error(`The keys cannot be listed while ${silence(owners[slot])}.`);
     const { keys, complete } = await ask(`slots/${slot}${known(first) ? `?first=${first}` : ""}`);
-    if (!keys.length) return place.replaceChildren(element("p", { class: "quiet" }, "This slot is empty."));
+    if (!keys.length) return place.replaceChildren(element("p", { class: "quiet" }, complete ? "This slot is empty." : "No keys were found in the first part of this slot."));
     const table = element("table");
     place.replaceChildren(table, complete ? "" : element("p", { class: "nothing" }, `Showing the first ${keys.length} keys.`));
     fill(table, KEYS, keys);
