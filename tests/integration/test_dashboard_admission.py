@@ -158,5 +158,6 @@ def test_a_new_dashboard_user_takes_over_the_sampling(start):
 
 
 def test_a_server_with_a_port_but_no_address(start):
-    _, browser = start("unix", "--bind", "")
+    server, browser = start("unix")
+    assert call(server, "CONFIG", "SET", "bind", "") == OK
     assert_needs_a_password(browser)
