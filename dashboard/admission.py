@@ -108,9 +108,12 @@ class Admission:
     async def _is_real(self, credentials: Credentials) -> bool:
         """Return whether the password matters. A `nopass` user accepts any, so try a wrong one."""
         (await Connection.open(self._target(), credentials)).close()
+        guesses = [Credentials(credentials.user, secrets.token_hex())]
+        if credentials.name == "default":  # being refused without AUTH proves it, and is not logged
+            guesses.insert(0, Credentials())
         try:
-            guess = Credentials(credentials.user, secrets.token_hex())
-            (await Connection.open(self._target(), guess)).close()
+            for guess in guesses:
+                (await Connection.open(self._target(), guess)).close()
         except Refusal as refusal:
             if refusal.is_auth_error:
                 return True
