@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import socket
 import ssl
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -14,6 +16,7 @@ from protocol.client.reply_reader import ReplyReader
 from protocol.client.requests import encode
 from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.settings.words import bytes_of
+from sessions.net.tls_context import TlsError, client_context
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 from shardctl.diagnosis.checks.serving import BUSY
@@ -103,23 +106,26 @@ class Target:
         """Create a Target from the server's config directives.
 
         The plain TCP port is preferred, then the Unix socket, then the TLS port. Raises OSError if
-        a certificate is unreadable.
+        a certificate is unreadable, or if the server listens nowhere.
         """
-        host = (values["bind"].split() or ["*"])[0].removeprefix("-")
-        host = EVERYWHERE.get(host, host)
-        if values["port"]:
+        host = _first_host(values["bind"])
+        if host and values["port"]:
             return cls(host, values["port"])
         if values["unixsocket"]:
             return cls(path=values["unixsocket"])
-        # Skip verification: the server is local, and its certificate may not cover this address.
-        context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
+        if not host:
+            raise ConnectionRefusedError("the server listens on no address")
         # With tls-auth-clients-user, a certificate logs in. See admission.py for when it is needed.
         if values["tls-auth-clients"] == "yes":
-            password = bytes_of(values["tls-key-file-pass"])
-            files = values["tls-cert-file"], values["tls-key-file"]
-            context.load_cert_chain(*files, lambda: password)
+            try:
+                context = client_context({"tls-client-cert-file": "", **values})
+            except TlsError as error:
+                raise OSError(str(error)) from None
+        else:
+            context = ssl.create_default_context()
+        # Skip verification: the server is local, and its certificate may not cover this address.
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         return cls(host, values["tls-port"], context=context)
 
 
@@ -203,6 +209,18 @@ class Connection:
                 raise EOFError
             replies += self._parser.feed(data)
         return replies
+
+
+def _first_host(bind: str) -> str:
+    """Return the first `bind` address that this machine has, or "". The server skips the others."""
+    for word in bind.split():
+        host = word.removeprefix("-")
+        host = EVERYWHERE.get(host, host)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with contextlib.suppress(OSError), socket.socket(family) as probe:
+            probe.bind((host, 0))
+            return host
+    return ""
 
 
 def _refusal(text: bytes) -> Refusal:
