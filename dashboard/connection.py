@@ -118,7 +118,7 @@ class Target:
         # With tls-auth-clients-user, a certificate logs in. See admission.py for when it is needed.
         if values["tls-auth-clients"] == "yes":
             try:
-                context = client_context({"tls-client-cert-file": "", **values})
+                context = client_context(values)
             except TlsError as error:
                 raise OSError(str(error)) from None
         else:

@@ -94,6 +94,20 @@ def test_the_server_s_certificate_logs_no_visitor_in(start, certificate):
     assert browser.sign_in("default", "main").status == scrape(browser, "default:main") == 200
 
 
+@needs_openssl
+def test_the_dashboard_presents_the_client_certificate(start, tmp_path):
+    files = certificates.certificates()
+    authority = certificates.issue(tmp_path / "ca.crt", "clients", 2)
+    client = certificates.issue(tmp_path / "client.crt", "client", 2, authority)
+    server, browser = start("tls")
+    changes = (
+        *("port", 0, "tls-auth-clients", "yes", "tls-ca-cert-file", str(authority)),
+        *("tls-client-cert-file", str(client), "tls-client-key-file", files.server_key),
+    )
+    assert call(server, "CONFIG", "SET", *changes) == OK
+    assert_needs_a_password(browser.wait())
+
+
 def test_a_proxy_does_not_open_a_loopback_only_server(start):
     _, browser = start("unix", "--bind", "127.0.0.1", "--protected-mode", "no")
     assert_needs_a_password(browser, REMOTE)
