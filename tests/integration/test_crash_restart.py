@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.patience import until
 from tests.support.processes import stopped
-from tests.support.replicas import OK, call, crash, info, pid_of, running
+from tests.support.replicas import OK, await_info, call, crash, info, pid_of, running
 from tests.support.resp_client import bulk, encode
 
 pytestmark = pytest.mark.long
@@ -221,7 +221,8 @@ def test_a_shard_whose_aof_was_truncated_stops_the_server():
 
 @pytest.mark.parametrize("shards", [1, 2])
 @pytest.mark.parametrize(
-    ("then", "expected"), [("nothing", [70, 30]), ("save", [1, 2]), ("delete", [100, 0])]
+    ("then", "expected"),
+    [("nothing", [70, 30]), ("enable", [70, 30]), ("save", [1, 2]), ("delete", [100, 0])],
 )
 def test_an_aof_that_was_turned_off_is_loaded_while_it_is_the_newest(shards, then, expected):
     with running("--appendonly", "yes", shards=shards) as server:
@@ -230,8 +231,21 @@ def test_an_aof_that_was_turned_off_is_loaded_while_it_is_the_newest(shards, the
         assert call(server, "MSET", "a", 1, "b", 2) == OK
         if then == "save":
             assert call(server, "SAVE") == OK
+        if then == "enable":
+            slow = "rdb-key-save-delay", 10**8
+            assert call(server, "CONFIG", "SET", *slow, "appendonly", "yes") == OK
         for folder in list(server.directory.rglob("appendonlydir")) if then == "delete" else ():
             shutil.rmtree(folder)
         for _ in range(2):
             reload(server)
             assert balances(server) == expected
+
+
+def test_an_aof_that_a_restart_would_not_load_stays_unused():
+    with running(shards=1) as server:
+        assert call(server, "CONFIG", "SET", "appendonly", "yes") == OK
+        assert call(server, "SET", "a", 1) == OK
+        await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+        assert call(server, "CONFIG", "SET", "appendonly", "no") == call(server, "FLUSHALL") == OK
+        reload(server)
+        assert call(server, "DBSIZE") == b":0\r\n"

@@ -78,6 +78,7 @@ class AofLocation:
         self._elsewhere: Path | None = None
         self._nested: set[Path] = set()  # directories whose AOF is nested (persistence/aof/nesting)
         self._starts: set[Path] = set()  # directories in which the server may restart
+        self.is_on_at_start = False  # whether the next start would have the AOF on
         self._locks = DirectoryLocks()
         self.is_loaded = False  # startup loads the AOF
         self.is_restored = False  # that AOF is from `shardctl restore`, and has yet to be served
@@ -233,6 +234,7 @@ class AofLocation:
         directory gets a file that points to the new location.
         """
         self._starts.add(Path(self._config["dir"]))
+        self.is_on_at_start = bool(self._config["appendonly"])
 
     def find(self) -> None:
         """Locate the AOF at startup, and decide whether to load it. Raises LayoutError, OSError."""

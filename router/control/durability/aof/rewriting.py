@@ -188,9 +188,10 @@ class Rewriter:
             self.respawns.pinned |= {shard.index: ended.path for shard in shards}
 
     def _is_newest(self, ended: EndedAof) -> bool:
-        """Whether an AOF that was turned off still has the newest data that the shards can load."""
+        """Whether an AOF that was turned off is what a restart would load, and fits the shards."""
         plan, folder = self._supervisor.plan, self._config["appenddirname"]
-        if self._saver.snapshot_time > ended.time or list(plan.slots) != ended.slots:
+        is_replaced = (self.is_on and self.has_base) or self._saver.snapshot_time > ended.time
+        if is_replaced or not self.place.is_on_at_start or list(plan.slots) != ended.slots:
             return False
         try:
             for shard in self._supervisor.joined_shards:
@@ -580,7 +581,6 @@ class Rewriter:
         aborts any running or scheduled rewrite.
         """
         if on:
-            self._ended = None  # the first rewrite replaces its files
             self._require_new_base()
             return
         self._switched += 1
