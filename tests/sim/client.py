@@ -37,6 +37,7 @@ class Client:
         self.session: Any = worker.host.dispatcher.open_session(number + 1)  # ID 0 is internal
         self.session.driver = self
         self.sending = False
+        self.was_refused = False  # one of its writes has got LOADING
         self.expected: dict[bytes, object] | None = None
 
     # The session's driver
@@ -119,6 +120,18 @@ class Client:
             self.session.closed_by_driver()
             self.gone()
 
+    def may_be_refused(self, request: Request) -> bool:
+        """After a refused write, a client's other writes are refused while any shard is down.
+
+        Its reads then form bundles by themselves, which fail as a whole if a shard dies meanwhile.
+        """
+        sent_us = request.sent_us
+        for (worker, _), outages in self.world.outages.items() if self.was_refused else ():
+            for start, end in outages if worker == self.worker.index else ():
+                if start >= sent_us or (request.writes and (end is None or end >= sent_us)):
+                    return True
+        return self.world.shard_was_down(self, request)
+
     def check(self) -> None:
         """Consume the complete replies received so far, and fail the run on an unexpected one.
 
@@ -133,8 +146,9 @@ class Client:
             reply = next((reply for reply in outcomes if head.startswith(reply)), None)
             if reply is not None:
                 self.model.settle(outcomes[reply])
-            elif head.startswith(LOADING) and self.world.shard_was_down(self, request):
+            elif head.startswith(LOADING) and self.may_be_refused(request):
                 reply = LOADING
+                self.was_refused |= request.writes
             elif any(one.startswith(head) for one in [*outcomes, LOADING]):
                 return  # the reply is incomplete
             else:

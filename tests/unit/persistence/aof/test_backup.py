@@ -116,6 +116,10 @@ def test_what_is_restored_or_imported_is_on_the_disk(
     mark_first_rewrite(data, [data / "appendonlydir" / NAME])
     restore.callback(source, data, None, force=False)  # type: ignore[misc]
     assert has_all_bases(data), "the next start loads them"
+    restored = [data, *data.rglob("*")]
+    assert len(restored) == 10
+    assert not [path for path in restored if path.stat().st_ino not in synced]
+    (data := tmp_path / "other").mkdir()
     dump = tmp_path / "dump.rdb"
     dump.write_bytes(b"REDIS0011\xff" + bytes(8))
     import_.callback(
@@ -128,5 +132,5 @@ def test_what_is_restored_or_imported_is_on_the_disk(
         rdb_version_check="strict",
     )
     there = [data, *data.rglob("*")]
-    assert len(there) == 11
+    assert data / "dump.rdb" in there
     assert not [path for path in there if path.stat().st_ino not in synced]

@@ -200,11 +200,11 @@ def test_an_unanswered_write_on_a_dead_shard_disconnects(rig: Rig) -> None:
 def test_new_commands_for_a_dead_shard_are_refused_until_it_lives_again(rig: Rig) -> None:
     client = rig.client()
     rig.dispatcher.shard_down(0)
-    rig.send(client, ["SET", rig.key(0), "v"], ["SET", rig.key(1), "v"])
+    rig.send(client, ["SET", rig.key(0), "v"], ["SET", rig.key(1), "v"], ["GET", rig.key(1)])
     (run,) = rig.shards[1].runs()
-    rig.shards[1].answer(reply_to(run, b"+OK\r\n"))
+    rig.shards[1].answer(reply_to(run, b"$-1\r\n"))
     rig.tick()
-    assert client.take() == LOADING + b"+OK\r\n"
+    assert client.take() == LOADING * 2 + b"$-1\r\n", "no write follows the refused one"
     assert rig.dispatcher.unreachable == 1
     rig.up(0, Shard(2))
     rig.send(client, ["SET", rig.key(0), "v"])
