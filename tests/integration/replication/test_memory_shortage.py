@@ -15,7 +15,7 @@ from tests.production.meters import PeakMemory
 from tests.support.patience import attempts
 from tests.support.replicas import OK, ManualReplica, await_info, follow, info, running
 
-KEYS = 2400
+KEYS = 2580
 VALUE = Random(1).randbytes(64 << 10)
 TIGHT_MB, AMPLE_MB = 370, 800
 NO_SPILL = "its file system is in memory"
@@ -31,7 +31,7 @@ def directory():
 
 
 def write_all(server, command, *args, may_refuse=False):
-    """Run a command on each of 150 MB of keys, and return the server's peak memory in MB.
+    """Run a command on each of 160 MB of keys, and return the server's peak memory in MB.
 
     With `may_refuse`, go on through -OOM, which must end when the stalled replica is dropped.
     In a shortage, slow down until the replicator has tried to spill, or the writes outrun its tick.
