@@ -264,9 +264,10 @@ def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
             assert client.read_reply().startswith(b"-BUSY")
         assert multi.call("EXEC").startswith(b"-EXECABORT Transaction discarded because of: BUSY")
         for call in (*several, *ALL_SHARDS):
-            with server.client() as client:
+            with server.client() as client, server.client() as other:
                 assert client.call(*call).startswith(b"-BUSY"), call
-                assert client.call("SET", key, 1) == b"+OK\r\n", call
+                assert other.call("SET", key, 1) == b"+OK\r\n", call
+                assert client.call("GET", key) == b"$1\r\n1\r\n", call
         with server.client() as client:
             assert client.call("WATCH", key) == b"+OK\r\n"
             assert client.call("RPUSH", queue, "element") == b":1\r\n"
