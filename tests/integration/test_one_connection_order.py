@@ -143,6 +143,7 @@ def test_no_write_runs_after_one_that_was_refused_for_its_shard(error, first):
             assert client.call("CONFIG", "SET", "key-load-delay", 10**8) == OK
             os.kill(pid_of(server, "shard1"), signal.SIGKILL)
         until(lambda: other.call("GET", "a").startswith(error))
+        until(lambda: client.call("GET", "a").startswith(error))  # it may have another worker
         replies = client.pipeline([first.split(), ("LREM", "{b}jobs", 1, "job")])
         replies.append(client.call("DEL", "{b}jobs"))
         assert [reply.split()[0] for reply in replies] == [error] * 3
