@@ -133,4 +133,5 @@ def test_what_is_restored_or_imported_is_on_the_disk(
     )
     there = [data, *data.rglob("*")]
     assert data / "dump.rdb" in there
+    assert len(there) == 3  # the directory, the snapshot, and the mark that it is not loaded yet
     assert not [path for path in there if path.stat().st_ino not in synced]
