@@ -76,13 +76,10 @@ cdef class Evictor:
 
     cdef uint64_t evictable_keys(self) noexcept:
         """The number of keys that the policy may evict. O(databases)"""
-        cdef const Database *database
         cdef uint64_t keys = 0
         cdef uint32_t i
         for i in range(covered_count(self)):
-            database = self.store.databases[covered(self, i)]
-            if database != NULL:
-                keys += database.expiring_size if self.expiring else database.size
+            keys += evictable_in(self, covered(self, i))
         return keys
 
     cdef uint64_t database_bytes(self) noexcept:
@@ -167,14 +164,14 @@ cdef class Evictor:
 
     cdef bint _draw(self) noexcept:
         """Draw keys of each database, and offer them to the pool; whether there are any."""
-        cdef uint32_t i, number
-        cdef Database *database
+        cdef uint32_t i
+        if self.random and draw_from_one(self):
+            self.due = self.draws
+            return True
         self.due = 0
         for i in range(covered_count(self)):
-            number = covered(self, i)
-            database = self.store.databases[number]
-            if database != NULL and (database.expiring_size if self.expiring else database.size):
-                self._draw_from(number)
+            if evictable_in(self, covered(self, i)):
+                self._draw_from(covered(self, i))
                 self.due = self.draws
         return self.due != 0
 
@@ -262,6 +259,30 @@ cdef class Evictor:
         assert self.count <= CANDIDATES_MAX
         for i in range(1, self.count):
             assert self.pool[i - 1].score <= self.pool[i].score
+
+
+cdef inline uint64_t evictable_in(Evictor evictor, uint32_t number) noexcept:
+    cdef const Database *database = evictor.store.databases[number]
+    if database == NULL:
+        return 0
+    return database.expiring_size if evictor.expiring else database.size
+
+
+cdef bint draw_from_one(Evictor evictor) noexcept:
+    """Refill the pool from a random key's database, and return whether it has candidates now.
+
+    All scores tie under a random policy, so a pool of several databases would favor one of them.
+    """
+    cdef uint64_t place = store_random(evictor.store) % max(evictor.evictable_keys(), 1ULL)
+    cdef uint32_t i, number
+    evictor.count = 0
+    for i in range(covered_count(evictor)):
+        number = covered(evictor, i)
+        if place < evictable_in(evictor, number):
+            evictor._draw_from(number)
+            break
+        place -= evictable_in(evictor, number)
+    return evictor.count != 0
 
 
 cdef inline bint belongs_to_undo(const Entry *entry) noexcept nogil:

@@ -116,6 +116,21 @@ def test_keys_of_crowded_and_of_lonely_slots_go_alike(policy: bytes, resizing: b
     assert 1300 < sum(keyspace.look(0, name) for name in crowded) < 1700
 
 
+@pytest.mark.parametrize("sizes", [(4000, 4000), (6000, 2000), (2000, 6000)])
+@pytest.mark.parametrize("resamples", [False, True])
+def test_a_random_policy_takes_the_same_share_of_each_database(sizes, resamples) -> None:
+    keyspace, evictor = filled(b"allkeys-random")
+    for database, size in enumerate(sizes):
+        for number in range(size):
+            keyspace.set_string(database, key(number), b"value")
+    for _ in range(sum(sizes) // 2):
+        assert evictor.evict()
+        if resamples:
+            evictor.forget()
+    for database, size in enumerate(sizes):
+        assert keyspace.size(database) == pytest.approx(size / 2, rel=0.25)
+
+
 def test_keys_that_belong_to_another_shard_stay() -> None:
     keyspace, evictor = filled(b"allkeys-lru")
     for number in range(KEYS):
