@@ -79,7 +79,7 @@ def read_kernel_memory(
 ) -> Reading:
     """Read the machine and the cgroups, without `memory-limit`."""
     text = _read(meminfo)
-    total = _figure(text, "MemTotal:", _installed_bytes() >> 10) << 10
+    total = _figure(text, "MemTotal:", installed_bytes() >> 10) << 10
     free = _figure(text, "MemAvailable:", UNLIMITED_BYTES >> 10) << 10
     # LXC shows its limit as MemTotal. That is only for sizing: it may have swap and other services.
     reading = Reading(total, free, UNLIMITED_BYTES)
@@ -95,10 +95,10 @@ def memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP, meminfo: Path
 
 def has_memory_limit() -> bool:
     """Return whether a container or `memory-limit` allows less than the machine has."""
-    return memory_bytes() < _installed_bytes()
+    return memory_bytes() < installed_bytes()
 
 
-def _installed_bytes() -> int:
+def installed_bytes() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 

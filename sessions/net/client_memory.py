@@ -24,7 +24,6 @@ from actors.ipc.pressure import (
     Holder,
     Level,
 )
-from actors.system.container import read_kernel_memory
 from sessions.net.holders import (
     drop_client,
     in_flight_bytes,
@@ -49,7 +48,6 @@ INTAKE_SHARE_OF_ROOM: Final = 4
 INTAKE_BYTES_MIN: Final = 2 << 20
 INTAKE_SECONDS: Final = 0.025
 """How often the budget and the turns are reviewed while clients wait for one."""
-RECEIVE_BUFFER_BYTES: Final = 128 << 10
 CHECK_SHARE_MAX: Final = 0.1
 """The share of the time that checks may take while buffers grow, short of REFUSE."""
 UNMEASURED_GROWTH_BYTES_MAX: Final = 2 * STEP_BYTES
@@ -117,17 +115,10 @@ class ClientMemory:
         else:
             room = PRESSURE.room_until(Level.REFUSE)
             budget = max(room // INTAKE_SHARE_OF_ROOM, ample // 2, INTAKE_BYTES_MIN)
-            must_discard = room < 0 and self._must_discard()
+            must_discard = PRESSURE.level == Level.DROP and bool(PRESSURE.is_refusing)
             if PRESSURE.is_cache_shrinking and room < PRESSURE.unit_bytes:
                 budget = room = 0
             self._intake.limit(budget, max(room, 0) // self.readers, must_discard)
-
-    def _must_discard(self) -> bool:
-        """A crowd's sockets can fill the last megabytes of a cgroup before DROP has any effect."""
-        if PRESSURE.level == Level.DROP and PRESSURE.is_refusing:
-            return True
-        is_crowd = self._intake.waiting * RECEIVE_BUFFER_BYTES >= 2 * PRESSURE.unit_bytes
-        return is_crowd and read_kernel_memory().own_free < PRESSURE.threshold(Level.REFUSE)
 
     def _review_intake_soon(self) -> None:
         if not self._is_reviewing:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from actors.ipc.listening import Listener, receive_listeners
 from actors.ipc.pressure import PRESSURE, Level
+from actors.system.container import installed_bytes
 from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
 from actors.system.descriptors import allow_clients
 from sessions.core.dispatcher import Dispatcher
@@ -28,6 +29,10 @@ from sessions.stats.disconnections import DISCONNECTIONS
 
 AMPLE_BYTES: Final = 256 << 20
 """With more room before a shortage, sockets take as much unsent output as the kernel allows."""
+RECEIVE_BUFFERS_PER_LIMIT: Final = 4096
+"""Linux would enlarge a busy socket's receive buffer to megabytes, and charge the container."""
+LARGE_LIMIT_BYTES: Final = 2 << 30
+"""From this memory limit on, the room beside the keys holds a crowd's enlarged buffers."""
 SWEEP_SECONDS_MIN: Final = 0.05
 """The minimum interval between client sweeps, however often the cron runs."""
 
@@ -35,6 +40,12 @@ TLS_RETRY_SECONDS: Final = 10.0
 
 CLIENT_LIMIT_MIN: Final = 128 << 10
 """The floor for maxmemory-clients. Below it, every client would be evicted."""
+
+
+def receive_buffer_bytes(limit: int) -> int:
+    """Return the size of a client's receive buffer under a memory limit. 0 means autotuning."""
+    is_small = limit < min(LARGE_LIMIT_BYTES, installed_bytes())
+    return limit // RECEIVE_BUFFERS_PER_LIMIT if is_small else 0
 
 
 class Connections:
@@ -155,6 +166,8 @@ class Connections:
         is_limited = PRESSURE.is_enforced and PRESSURE.room_until(Level.GIVE_BACK) < ample
         budget = max(self._share_of_room(Level.GIVE_BACK), PRESSURE.unit_bytes // 4)
         self.reactor.set_send_budget(budget if is_limited else 0)
+        limit = PRESSURE.limit_bytes if PRESSURE.is_enforced else 0
+        self.reactor.set_receive_buffers(receive_buffer_bytes(limit))
 
     def flush_before_exit(self) -> None:
         """Hand the clients' remaining output to the kernel, which delivers it after the exit."""

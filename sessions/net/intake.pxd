@@ -13,8 +13,8 @@ Contract
 4. A client's next upload joins the end of the line.
 5. The budget allows for uploads that grow faster than memory is measured. Whenever the line has
    not moved for SLOW_MS, one more is read, if there is room for all of them to finish.
-6. A waiting socket takes kernel memory too, so its receive buffer stops growing. As a last resort,
-   the newest waiting writes are discarded (discard.pxd).
+6. A waiting socket takes kernel memory too. As a last resort, the newest waiting writes are
+   discarded (discard.pxd).
 
 The driver asks `allowance` before each read, lets `skip` see what it has read, and does not poll a
 session for input while it `is_waiting`. It calls `advance` after each tick, and several times a

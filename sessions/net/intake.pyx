@@ -13,12 +13,11 @@ from sessions.core.session cimport (
     STATE_SHARD_FULL, STATE_THROTTLED, STATE_UNREAD, Session, is_short,
 )
 from sessions.net.discard cimport Discard, arriving_command, begin_discard
-from sessions.net.socket_buffers cimport limit_received, resume_autotuning
 
 cdef enum:
     SMALL_BYTES_MAX = 32 << 10
     FIRST_READ_BYTES = 16 << 10     # of a request of unknown size, while turns are scarce
-    SHARE_BYTES_MIN = 128 << 10     # as much as a new socket's receive buffer
+    SHARE_BYTES_MIN = 128 << 10
     GUESSED_BYTES = 1 << 20         # a block or a command of many arguments does not tell its size
     OPTIONS_MAX = 4                 # arguments behind a large value that are taken for small
     BRISK_BYTES = 64 << 10          # an upload that takes longer than SLOW_MS for this is slow
@@ -39,7 +38,6 @@ cdef class Upload:
     cdef bint is_read_only
     cdef bint has_turn
     cdef bint is_waiting        # it has input, but no turn
-    cdef bint limits_socket     # it has waited, or the client's last upload has
 
 
 cdef inline size_t received_bytes(Session session) noexcept:
@@ -106,8 +104,6 @@ cdef int end_upload(Intake intake, Session session) except -1:
     cdef Upload upload = intake.uploads.pop(session)
     intake.waiting -= upload.is_waiting
     intake.discards.pop(session, None)
-    if upload.limits_socket:
-        resume_autotuning(session.fd)
     return 0
 
 
@@ -162,7 +158,7 @@ cdef class Intake:
             upload = Upload.__new__(Upload)
             upload.size = upload.brisk_size = received_bytes(session)
             if last is not None:
-                upload.sent, upload.limits_socket = last.sent, last.limits_socket
+                upload.sent = last.sent
                 del self.uploads[session]
             self.uploads[session] = upload
             if not self.waiting and (self.used + share_of(session) <= self.budget or (
@@ -171,10 +167,9 @@ cdef class Intake:
                 self.has_leader = True
                 begin_turn(self, session, upload, now_ms)
                 return SIZE_MAX
-        upload.is_waiting = upload.limits_socket = True
+        upload.is_waiting = True
         upload.is_read_only = is_read_only(session)
         self.waiting += 1
-        limit_received(session.fd, max(self.budget // self.waiting, <size_t>SHARE_BYTES_MIN))
         if self.waiting == 1 and self.on_waiting is not None:
             self.on_waiting()
         return 0

@@ -25,6 +25,7 @@ cdef class Reactor(Poller):
     cdef public HeldReplies held        # None unless min-sync-replicas is in effect
     cdef readonly Intake intake
     cdef readonly SendBudget send_budget
+    cdef readonly int receive_bytes     # the size of each socket's receive buffer; 0: autotuned
     cdef int spare              # a descriptor to give up when no other one is free; -1: none
     cdef int64_t short_said_ms  # when the log last said that there are too few
     cdef list hearers           # subscribers that are being written to, some in each turn

@@ -43,7 +43,7 @@ from sessions.core.session cimport (
 from sessions.net.intake cimport Intake
 from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 from sessions.net.send_budget cimport SendBudget
-from sessions.net.socket_buffers cimport limit_unsent
+from sessions.net.socket_buffers cimport limit_received, limit_unsent
 from sessions.net.tls_stream cimport TLS_ENDED, TLS_OPEN, TlsStream
 from sessions.push.subscriptions cimport Subscriptions
 
@@ -417,6 +417,8 @@ cdef class Reactor(Poller):
         session.fd = connection.detach()
         if self.send_budget.size:
             self.send_budget.limit(session)
+        if self.receive_bytes:
+            limit_received(session.fd, self.receive_bytes)
         if tls is not None:
             session.transport = "tls"
             while len(self.tls_streams) <= session.fd:
@@ -436,6 +438,15 @@ cdef class Reactor(Poller):
         cdef Session session
         for session in self.send_budget.review(size, self.dispatcher.sessions):
             session.mark_dirty()
+
+    def set_receive_buffers(self, int size):
+        """Fix the size of every connection's receive buffer. 0 leaves it to the kernel."""
+        cdef Session session
+        if size != self.receive_bytes:
+            self.receive_bytes = size
+            for session in self.dispatcher.sessions:
+                if session is not None and session.fd >= 0:
+                    limit_received(session.fd, size)
 
     def flush_before_exit(self, int64_t size):
         """Let the kernel take the output that the send budget has kept here, up to `size` more."""

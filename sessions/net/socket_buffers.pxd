@@ -43,17 +43,10 @@ cdef extern from *:
             setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &size, sizeof size);
         }
     }
-    static inline void shardis_limit_received(int fd, size_t most) {
-        int size = 0;
-        socklen_t length = sizeof size;
-        if (getsockopt(fd, SOL_SOCKET, SO_RCVBUF, &size, &length) == 0) {
-            size = ((size_t)size < most ? size : (int)most) / 2;    /* the kernel doubles it */
-            setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &size, sizeof size);
-        }
-    }
-    static inline void shardis_resume_autotuning(int fd) {
-        int locks = 0;
-        setsockopt(fd, SOL_SOCKET, SO_BUF_LOCK, &locks, sizeof locks);
+    static inline void shardis_limit_received(int fd, int size) {
+        /* The kernel doubles SO_RCVBUF and locks it. With no lock, autotuning resumes. */
+        size /= 2;
+        setsockopt(fd, SOL_SOCKET, size ? SO_RCVBUF : SO_BUF_LOCK, &size, sizeof size);
     }
     static inline void shardis_reset_on_close(int fd) {
         struct linger none = {1, 0};
@@ -64,8 +57,7 @@ cdef extern from *:
     size_t socket_bytes "shardis_socket_bytes"(int fd) noexcept nogil
     # Accept only about `size` bytes beyond those in flight. 0 restores the system's default.
     void limit_unsent "shardis_limit_unsent"(int fd, int size) noexcept nogil
-    # Stop the receive buffer from growing, and shrink it if it is larger than `most`.
-    void limit_received "shardis_limit_received"(int fd, size_t most) noexcept nogil
-    void resume_autotuning "shardis_resume_autotuning"(int fd) noexcept nogil
+    # Fix the receive buffer at `size` bytes. 0 lets the kernel enlarge it again.
+    void limit_received "shardis_limit_received"(int fd, int size) noexcept nogil
     # After an ordinary close, the kernel keeps the unsent output for minutes.
     void reset_on_close "shardis_reset_on_close"(int fd) noexcept nogil

@@ -121,22 +121,15 @@ def test_a_small_client_gets_its_seconds_even_at_the_last_step(process: Process)
 
 
 @pytest.mark.parametrize(
-    ("level", "is_refusing", "waiting", "cgroup_free_mib", "discards"),
-    [
-        (Level.REFUSE, False, 128, 23, True),
-        (Level.REFUSE, True, 127, 23, False),
-        (Level.REFUSE, False, 900, 24, False),  # memory-limit or a neighbour is the cause
-        (Level.DROP, True, 1, 1000, True),
-        (Level.DROP, False, 1, 1000, False),
-    ],
+    ("level", "is_refusing", "discards"),
+    [(Level.REFUSE, True, False), (Level.DROP, True, True), (Level.DROP, False, False)],
 )
 def test_waiting_writes_are_discarded_only_as_a_last_resort(
-    process, monkeypatch, level, is_refusing, waiting, cgroup_free_mib, discards
+    process, level, is_refusing, discards
 ) -> None:
     process.board.configure_mock(level=level, is_refusing=is_refusing, unit_bytes=8 * MIB)
     process.board.room_until.return_value = -1
-    reading, intake = Mock(own_free=cgroup_free_mib * MIB), Mock(waiting=waiting)
-    monkeypatch.setattr(client_memory, "read_kernel_memory", lambda: reading)
+    intake = Mock(waiting=900)
     process.memory = client_memory.ClientMemory(Mock(), intake, Mock(), Mock())
     process.check((1, 0))
     assert intake.limit.call_args.args[1:] == (0, discards)

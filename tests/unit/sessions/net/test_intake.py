@@ -294,7 +294,7 @@ def test_every_upload_ends_and_brisk_ones_stay_within_the_budget(driver: Driver,
     assert [one.client.received for one in writers] == [b"+OK\r\n"] * len(writers)
 
 
-def test_a_waiting_socket_shrinks_and_is_drained_when_memory_runs_out(driver: Driver):
+def test_a_waiting_socket_is_drained_when_memory_runs_out(driver: Driver):
     rig, request = driver.rig, encode("SET", "key", bytes(900 * KIB)) + encode("PING")
     driver.intake, driver.now_ms = rig.reactor.intake, 1 << 50  # so that it is never slow
     driver.intake.limit(200 * KIB, 0)
@@ -305,12 +305,10 @@ def test_a_waiting_socket_shrinks_and_is_drained_when_memory_runs_out(driver: Dr
         client = stack.enter_context(socket.create_connection(listener.getsockname()))
         ours = stack.enter_context(listener.accept()[0])
         ours.setblocking(False)
-        ours.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 200 * KIB)  # the kernel doubles it
         stack.callback(rig.reactor.adopt(ours.dup(), (99, "peer:1", "local:1")).abort)
         sending = stack.enter_context(ThreadPoolExecutor()).submit(client.sendall, request)
         stack.callback(client.shutdown, socket.SHUT_RDWR)
         until(lambda: rig.tick() or driver.intake.waiting)
-        assert ours.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) == 200 * KIB
         driver.intake.limit(200 * KIB, 0, True)
         until(lambda: rig.tick() or is_readable(client.fileno()))
         until(lambda: rig.tick() or client.recv(KIB, socket.MSG_PEEK) == OOM + b"+PONG\r\n")

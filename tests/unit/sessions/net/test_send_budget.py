@@ -120,7 +120,7 @@ def test_at_exit_a_short_reply_goes_before_a_long_backlog(stack):
 
 
 def test_sockets_are_limited_only_near_a_shortage(stack, monkeypatch):
-    rig, pressure = Rig(), Mock(is_enforced=True, unit_bytes=8 * MIB)
+    rig, pressure = Rig(), Mock(is_enforced=True, unit_bytes=8 * MIB, limit_bytes=0)
     monkeypatch.setattr(connections, "PRESSURE", pressure)
     monkeypatch.setattr(connections, "SWEEP_SECONDS_MIN", 0)
     owner = connections.Connections(rig.dispatcher, rig.reactor, Mock(), {}, Mock(), rig.tick)
@@ -130,3 +130,41 @@ def test_sockets_are_limited_only_near_a_shortage(stack, monkeypatch):
         owner.sweep()
         assert rig.reactor.send_budget.size == budget_mb * MIB
         assert reader.is_limited == bool(budget_mb)
+
+
+def test_receive_buffers_follow_the_memory_limit(stack, monkeypatch):
+    def size(connection):
+        return connection.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+
+    def connect():
+        stack.enter_context(socket.create_connection(listener.getsockname()))
+        ours = stack.enter_context(listener.accept()[0])
+        stack.callback(rig.reactor.adopt(ours.dup(), (ours.fileno(), "peer:1", "local:1")).abort)
+        return ours
+
+    rig, pressure = Rig(), Mock(is_enforced=True, unit_bytes=8 * MIB)
+    pressure.room_until.return_value = 1000 * MIB
+    monkeypatch.setattr(connections, "PRESSURE", pressure)
+    monkeypatch.setattr(connections, "SWEEP_SECONDS_MIN", 0)
+    owner = connections.Connections(rig.dispatcher, rig.reactor, Mock(), {}, Mock(), rig.tick)
+    listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    old = connect()
+    default = size(old)
+    for limit_mb, buffer_kb in (256, 64), (128, 32), (768, 192):
+        pressure.limit_bytes = limit_mb * MIB
+        owner.sweep()
+        assert size(old) == size(connect()) == buffer_kb * KIB
+    pressure.is_enforced = False
+    owner.sweep()
+    assert size(connect()) == default
+
+
+@pytest.mark.parametrize(
+    ("limit_mb", "machine_mb", "buffer_kb"),
+    [(0, 4096, 0), (2044, 4096, 511), (2048, 4096, 0), (1020, 1024, 255), (1024, 1024, 0)],
+)
+def test_only_a_small_limit_bounds_the_receive_buffers(
+    monkeypatch, limit_mb, machine_mb, buffer_kb
+):
+    monkeypatch.setattr(connections, "installed_bytes", lambda: machine_mb * MIB)
+    assert connections.receive_buffer_bytes(limit_mb * MIB) == buffer_kb * KIB
