@@ -265,8 +265,7 @@ class Pressure:
         reading = container.read_kernel_memory()
         used, keys = container.STATED.usage() if stated else 0, self._key_bytes()
         held = self._total(_HELD, *Holder) if used > stated else 0
-        # A quarter of the processes' footprint is file pages.
-        processes = min(max(used - keys - held, 0), self._process_bytes() * 3 // 4)
+        processes = min(max(used - keys - held, 0), self._process_bytes())
         protected = keys - self._cached_bytes()
         is_futile = self.ignores_stated_limit = 0 < stated < protected + processes
         if stated and not is_futile:

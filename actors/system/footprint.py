@@ -9,18 +9,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-BASE_BYTES: Final = 100 << 20
-"""The router, one worker and one shard, without data."""
+BASE_BYTES: Final = 64 << 20
+"""The anonymous memory of the router, one worker and one shard, once they have served traffic.
+
+tests/integration/test_footprint.py measures it. The kernel can reclaim their file pages.
+"""
+BURST_BYTES: Final = 36 << 20
+"""Room for bursts and live upgrades. A small container gives it to the keys: see `burst_bytes`."""
+SMALL_BYTES: Final = 256 << 20
 PROCESS_BYTES: Final = 20 << 20
 """A further worker or shard, or the replicator."""
-ROUTER_BYTES: Final = 64 << 20
+ROUTER_BYTES: Final = 48 << 20
 DASHBOARD_BYTES: Final = 25 << 20
 SAVE_BYTES: Final = 32 << 20
 """The most that one shard holds in copies of the keys that change while it writes a snapshot."""
 DATA_SHARE_MAX: Final = 0.8
 """The share of the remaining memory for data. The rest is for clients and fragmentation."""
-CLIENT_BYTES_MIN: Final = 77 << 20
-"""What a plain cache leaves at least. A few hundred writers fill their sockets before it evicts."""
+CLIENT_BYTES_MIN: Final = 33 << 20
+"""What a plain cache leaves at least. A crowd of writers fills its sockets before it evicts."""
 DEFAULT_BACKLOG_BYTES: Final = 1 << 20
 AOF_PREALLOCATED_BYTES: Final = 8 << 20
 SPARE_DISK_BYTES_MAX: Final = 64 << 20
@@ -37,11 +43,12 @@ def save_bytes(changed: int, shards: int) -> int:
     return min(changed, shards * SAVE_BYTES)
 
 
-def replication_bytes(settings: Mapping[str, Any]) -> int:
-    """Return the memory of the replicator and the backlog, if `settings` suggest replication."""
+def feature_bytes(settings: Mapping[str, Any]) -> int:
+    """Return the memory of the dashboard and of replication, as far as `settings` suggest them."""
     backlog = int(settings.get("repl-backlog-size", 0))
     has_peers = settings.get("sentinel-group") or settings.get("replicaof")
-    return PROCESS_BYTES + backlog if has_peers or backlog > DEFAULT_BACKLOG_BYTES else 0
+    replication = PROCESS_BYTES + backlog if has_peers or backlog > DEFAULT_BACKLOG_BYTES else 0
+    return replication + DASHBOARD_BYTES * bool(int(settings.get("dashboard-port", 0)))
 
 
 def process_bytes(children: int) -> int:
@@ -49,9 +56,14 @@ def process_bytes(children: int) -> int:
     return BASE_BYTES + max(children - 2, 0) * PROCESS_BYTES
 
 
-def overhead_bytes(workers: int, shards: int, replication: int = 0) -> int:
-    """Return the memory that a server needs apart from its data, with the dashboard and a save."""
-    return process_bytes(workers + shards) + DASHBOARD_BYTES + shards * SAVE_BYTES + replication
+def burst_bytes(available: int) -> int:
+    """Return the room for bursts: none in SMALL_BYTES, growing to BURST_BYTES in twice that."""
+    return BURST_BYTES * min(max(available - SMALL_BYTES, 0), SMALL_BYTES) // SMALL_BYTES
+
+
+def overhead_bytes(workers: int, shards: int, features: int = 0) -> int:
+    """Return the memory that a server needs apart from its data, with a save."""
+    return process_bytes(workers + shards) + shards * SAVE_BYTES + features
 
 
 def room_to_grow(unused: int, spare: int, needed: int, earlier: int = 0) -> int:
@@ -69,9 +81,10 @@ def upgrade_bytes(used: int, shards: int) -> int:
     return ROUTER_BYTES + save_bytes(used, shards)
 
 
-def advised_maxmemory(available: int, workers: int, shards: int, replication: int = 0) -> int:
+def advised_maxmemory(available: int, workers: int, shards: int, features: int = 0) -> int:
     """Return the highest safe `maxmemory` for data that must stay, in whole MiB. It can be 0."""
-    return _data_share(available - overhead_bytes(workers, shards, replication))
+    overhead = overhead_bytes(workers, shards, features) + burst_bytes(available)
+    return _data_share(available - overhead)
 
 
 def is_plain_cache(settings: Mapping[str, Any]) -> bool:
@@ -82,28 +95,27 @@ def is_plain_cache(settings: Mapping[str, Any]) -> bool:
 
 
 def advised_for(available: int, settings: Mapping[str, Any]) -> int:
-    """Return the advice. A plain cache can shrink, so it reserves only for what is configured."""
-    workers, shards, replication = _counts(settings)
-    usual = advised_maxmemory(available, workers, shards, replication)
+    """Return the advice. A plain cache can shrink, so it needs no room for a snapshot."""
+    workers, shards, features = _counts(settings)
+    usual = advised_maxmemory(available, workers, shards, features)
     if not is_plain_cache(settings):
         return usual
-    dashboard = DASHBOARD_BYTES * bool(int(settings.get("dashboard-port", 0)))
     rewrites = shards * SAVE_BYTES * (settings.get("appendonly") in (True, "yes"))
-    room = available - process_bytes(workers + shards) - dashboard - replication
+    room = available - process_bytes(workers + shards) - features - burst_bytes(available)
     return max(min(_data_share(room - rewrites), (room - CLIENT_BYTES_MIN) >> 20 << 20), usual)
 
 
 def maxmemory_advice(available: int, settings: Mapping[str, Any]) -> str:
     if advised := advised_for(available, settings):
         return f"Set maxmemory to at most {advised >> 20}mb."
-    workers, shards, replication = _counts(settings)
+    workers, shards, features = _counts(settings)
     fewer = ", or use fewer io-workers and shards" * (workers + shards > 2)
-    needed = overhead_bytes(workers, shards, replication) >> 20
+    needed = overhead_bytes(workers, shards, features) >> 20
     return f"Provide more memory{fewer}: the server can need {needed} MB beside its data."
 
 
 def _counts(settings: Mapping[str, Any]) -> tuple[int, int, int]:
-    return settings["io-workers"], settings["shards"], replication_bytes(settings)
+    return settings["io-workers"], settings["shards"], feature_bytes(settings)
 
 
 def _data_share(room: int) -> int:

@@ -10,9 +10,9 @@ from actors.system.container import memory_bytes
 from actors.system.footprint import (
     advised_for,
     advised_maxmemory,
+    feature_bytes,
     is_plain_cache,
     overhead_bytes,
-    replication_bytes,
 )
 from router.config.sizing import affordable_cpus, default_shards, memory_to_afford
 from router.config.values import Config
@@ -40,11 +40,11 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
     """
     # A replica evicts nothing, so its value must be the one that applies once it is promoted.
     values = {**values, "replicaof": None}
-    workers, replication = values["io-workers"], replication_bytes(values)
+    workers, features = values["io-workers"], feature_bytes(values)
     advice, most = 0, affordable_cpus(limit) if may_split else 1
     for cpus in range(1, most + 1):
         memory = limit if cpus == most else min(memory_to_afford(cpus + 1), limit)
-        counts = workers, max(values["shards"], default_shards(cpus=cpus)), replication
+        counts = workers, max(values["shards"], default_shards(cpus=cpus)), features
         advice = max(advice, advised_maxmemory(memory, *counts))
     if is_plain_cache(values):
         advice = advised_for(limit, values)
@@ -57,11 +57,12 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
     return advice
 
 
-def lent_bytes(config: Config, used: int) -> int:
+def lent_bytes(config: Config, used: int, passing: int = 0) -> int:
     """Return how much of its `used` bytes a plain cache gives back for a resize or an upgrade.
 
     Its advice includes the room that other servers keep free for those. A `maxmemory` above the
-    advice does not count, since such a cache has to shrink even without them.
+    advice does not count, since such a cache has to shrink even without them. It also makes room
+    for `passing` bytes, which it gets back afterwards.
     """
     if not is_plain_cache(values := config.values) or values["replicaof"]:
         return 0
@@ -69,7 +70,7 @@ def lent_bytes(config: Config, used: int) -> int:
     if maxmemory > advised_for(limit, {**values, "io-workers": 1, "shards": 1}):
         return 0
     counts = values["io-workers"], max(values["shards"], default_shards())
-    kept = advised_maxmemory(limit, *counts, replication_bytes(values))
+    kept = advised_maxmemory(limit, *counts, feature_bytes(values) + passing)
     return int(min(max(maxmemory - kept, 0), used))
 
 

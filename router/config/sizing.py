@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actors.system.container import memory_bytes, processors
-from actors.system.footprint import process_bytes
+from actors.system.footprint import BURST_BYTES, process_bytes
 from protocol.settings.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
 
@@ -27,7 +27,11 @@ PROCESS_MEMORY_SHARE: Final = 1 / 3
 def memory_to_afford(cpus: int, *, cluster: bool = False) -> int:
     """Return the least memory in which the defaults use `cpus` CPUs."""
     count = default_shards(cluster=cluster, cpus=cpus) + default_workers(cpus=cpus, auto=True)
-    return round(process_bytes(count) / PROCESS_MEMORY_SHARE)
+    return _memory_for(count)
+
+
+def _memory_for(children: int) -> int:
+    return round((process_bytes(children) + BURST_BYTES) / PROCESS_MEMORY_SHARE)
 
 
 def affordable_cpus(memory: int, *, cluster: bool = False) -> int:
@@ -80,8 +84,7 @@ def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True)
         config.derive("databases", 1)
     if not config.requested("io-workers"):
         workers = default_workers(cpus=cpus, auto=auto)
-        budget = _memory_of(config) * PROCESS_MEMORY_SHARE
-        while workers > 1 and process_bytes(workers + config["shards"]) > budget:
+        while workers > 1 and _memory_for(workers + config["shards"]) > _memory_of(config):
             workers -= 1  # a fixed shard count takes its part first
         config.derive("io-workers", workers)
     resolve_scheduling(config)

@@ -21,7 +21,7 @@ from router.control.supervisor.fanout import Fanout
 
 CHECK_SECONDS: Final = 1.0
 CAUSES: Final = frozenset({"maxmemory-auto", "maxmemory", "memory-limit"})
-COUNTS: Final = frozenset({"shards", "io-workers"})
+PROCESSES: Final = frozenset({"shards", "io-workers", "dashboard-port"})
 
 logger = logging.getLogger("shardis")
 
@@ -46,11 +46,11 @@ class AutoMaxmemory:
 
     def check(self, changes: Mapping[str, Any]) -> None:
         """Raise SetError if a CONFIG SET would leave an automatic `maxmemory` no room for data."""
-        causes = changes.keys() & (CAUSES | COUNTS)
+        causes = changes.keys() & (CAUSES | PROCESSES)
         if not (causes and is_automatic(self._config, changes)):
             return
         limit = changes.get("memory-limit") or memory_bytes()
-        counts = {name: changes[name] for name in causes & COUNTS if changes[name] != AUTO}
+        counts = {name: changes[name] for name in causes & PROCESSES if changes[name] != AUTO}
         may_split = changes["shards"] == AUTO if "shards" in changes else self._may_split()
         values = {**self._config.values, **counts}
         try:
@@ -58,9 +58,9 @@ class AutoMaxmemory:
         except TooLittleMemory as error:
             raise set_failed(min(causes), str(error)) from None
         # A lower limit is a fact to follow, but more processes are a choice.
-        if causes & COUNTS and wanted < min(protected := self._protected(), self._last):
+        if causes & PROCESSES and wanted < min(protected := self._protected(), self._last):
             raise set_failed(
-                min(causes & COUNTS),
+                min(causes & PROCESSES),
                 f"maxmemory-auto would lower maxmemory to {wanted >> 20} MB, but {protected >> 20} "
                 "MB of data cannot be evicted. Provide more memory first",
             )

@@ -8,13 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
 
 from actors.system.footprint import BASE_BYTES
 from protocol.settings.eviction import NO_EVICTION, shrinkable_bytes
-
-PROCESSES_BYTES_MIN: Final = BASE_BYTES * 3 // 4
-"""What even the smallest server takes beside its keys. The rest of its footprint is file pages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +32,7 @@ class Room:
         policy = policy if maxmemory else NO_EVICTION
         cached = int(info.get("mem_cached", used * policy.startswith("allkeys")))
         cached = 0 if policy == NO_EVICTION else min(cached, used)
-        memory = (int(info.get("total_system_memory", 0)) or 1 << 62) - PROCESSES_BYTES_MIN
+        memory = (int(info.get("total_system_memory", 0)) or 1 << 62) - BASE_BYTES
         sizes = used - cached, cached, maxmemory, max(memory, 0), capacity_bytes(info)
         return cls(policy, cache_databases(info), *sizes)
 

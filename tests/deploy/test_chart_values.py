@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from actors.system.footprint import advised_maxmemory, replication_bytes
+from actors.system.footprint import advised_maxmemory, feature_bytes
 from protocol.version import SHARDIS_VERSION
 from scripts import chart
 from tests.deploy.kubernetes import CHART, program
@@ -48,7 +48,7 @@ def test_the_small_preset_fits_one_node_and_holds_what_it_says():
     assert "requiredDuringScheduling" not in text
     assert '"limits":{"cpu":"1","memory":"512Mi"}' in text
     backlog_mb = int(re.search(r"repl-backlog-size (\d+)mb", text)[1])
-    replication = replication_bytes({"repl-backlog-size": backlog_mb << 20})
+    replication = feature_bytes({"repl-backlog-size": backlog_mb << 20})
     assert advised_maxmemory(512 << 20, 1, 1, replication) >= 250 << 20
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.system.footprint import advised_maxmemory, replication_bytes
+from actors.system.footprint import advised_maxmemory, feature_bytes
 from protocol.settings.words import split_words
 from protocol.version import SHARDIS_VERSION
 from router.config import DIRECTIVES, Config
@@ -179,7 +179,7 @@ def test_a_pod_takes_our_advice_which_is_no_less_than_its_last_fixed_maxmemory(n
     text = (DEPLOY / name).read_text()
     assert re.search(r'^maxmemory: ""$|^ +maxmemory-auto yes$', text, re.MULTILINE)
     cpus, gigabytes = map(int, re.findall(r'limits: {cpu: "(\d+)", memory: (\d+)Gi', text)[0])
-    replication = replication_bytes({"repl-backlog-size": 64 << 20})
+    replication = feature_bytes({"repl-backlog-size": 64 << 20})
     assert advised_maxmemory(gigabytes << 30, cpus, cpus, replication) >= 2900 << 20
 
 

@@ -19,7 +19,19 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient, bulk, encode, parse
 
 QUEUES = 8
-MAXMEMORY = {(256, False): 79, (256, True): 79, (512, False): 284, (512, True): 329}
+CROWD_ROUNDS = 3
+REFUSED_SHARE_MAX = 0.1
+MAXMEMORY = {
+    (128, False): 25,
+    (128, True): 31,
+    (192, False): 76,
+    (192, True): 95,
+    (256, False): 128,
+    (256, True): 153,
+    (290, True): 176,
+    (512, False): 304,
+    (512, True): 329,
+}
 """In MiB, by the limit and whether the cache is plain."""
 
 
@@ -77,22 +89,34 @@ def subscribers_stall_with_room(count: int) -> None:
                 call("PUBLISH", "news", PAGE)
 
 
-def crowd_writes(is_plain: bool, count: int, size: int) -> None:
-    """It does so twice, because the kernel enlarges the buffers of sockets that were busy."""
+def crowd_writes(is_plain: bool, megabytes: int, count: int, size: int, has_written: bool) -> None:
+    """With `has_written`, each client first writes alone. Linux would then enlarge its buffer."""
 
     def write(client: RespClient) -> bytes:
         return client.call("SET", f"page:{next(NUMBERS)}", value)[:4]
 
-    start_full(256, is_plain)
-    value = NOISE[:size]
+    start_full(megabytes, is_plain)
+    value, total = NOISE[:size], Counter[bytes]()
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(count) as pool:
         clients = [stack.enter_context(connect(1)) for _ in range(count)]
-        for _ in range(2):
+        if has_written:
+            with surviving(keeps=0.85):
+                assert set(map(write, clients)) == {b"+OK\r"}
+        for _ in range(CROWD_ROUNDS):
             with surviving(keeps=0.6, may_refuse=True):
                 replies = Counter(pool.map(write, clients))
             print(replies)
-            assert {b"+OK\r"} <= replies.keys() <= {b"+OK\r", b"-OOM"}, replies
+            total += replies
+    assert total.keys() <= {b"+OK\r", b"-OOM"}, total
+    assert total[b"-OOM"] <= REFUSED_SHARE_MAX * total.total(), total
     until(lambda: call("SET", "key", 1) == OK)
+
+
+def idle_pool_connects(megabytes: int, count: int) -> None:
+    start_full(megabytes, True)
+    with contextlib.ExitStack() as stack, surviving(keeps=0.6):
+        clients = [stack.enter_context(connect(1)) for _ in range(count)]
+        assert {client.call("PING") for client in clients} == {b"+PONG\r\n"}
 
 
 def limit_is_raised() -> None:
@@ -102,11 +126,11 @@ def limit_is_raised() -> None:
     for _ in range(55):
         assert call("RPUSH", f"queue:{next(NUMBERS)}", *[PAGE] * 20) == b":20\r\n"
     seen = [info("memory")["maxmemory"]]
-    with service.two_processors(), surviving(keeps=50 / 652):
+    with service.two_processors(), surviving(keeps=50 / 672):
         service.set_limit(1024)
         until(lambda: seen.append(info("memory")["maxmemory"]) or seen[-1] > 600 * MIB)
     assert seen == sorted(seen), set(seen)
-    assert (seen[0], seen[-1]) == (79 * MIB, 652 * MIB)  # for one shard, and for two
+    assert (seen[0], seen[-1]) == (128 * MIB, 672 * MIB)  # for one shard, and for two
 
 
 def upgrade_and_restart() -> None:

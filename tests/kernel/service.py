@@ -62,6 +62,16 @@ def two_processors() -> Iterator[None]:
         online.write_text("0")
 
 
+def make_room_for_limit(megabytes: int) -> None:
+    """Empty the server before its limit is lowered, or the kernel would kill it."""
+    if (
+        unit_property("ActiveState") == "active"
+        and int(unit_property("MemoryMax")) > megabytes * MIB
+    ):
+        assert call("FLUSHALL", "SYNC") == OK
+        until(lambda: figures(CGROUP / "memory.stat")["anon"] < 90 * MIB)
+
+
 def start(megabytes: int, *, is_plain: bool = False) -> None:
     """Make sure that the server runs in this limit. At first, follow deploy/README.md.
 
@@ -75,6 +85,7 @@ def start(megabytes: int, *, is_plain: bool = False) -> None:
         set_limit(megabytes)
         shell(enable)
     else:
+        make_room_for_limit(megabytes)
         set_limit(megabytes)
         is_running = unit_property("ActiveState") == "active"
         shell("systemctl start shardis")

@@ -24,8 +24,22 @@ def test_stalled_subscribers_on_a_unix_socket_cost_no_more(machine: Machine) -> 
     machine.run(scenarios.subscribers_stall, True, 512, True)
 
 
-def test_a_crowd_that_writes_a_megabyte_each_is_answered(machine: Machine, is_plain: bool) -> None:
-    machine.run(scenarios.crowd_writes, is_plain, 300, 1 << 20)
+@pytest.mark.parametrize("megabytes", [256, 192, 128])
+@pytest.mark.parametrize(
+    ("count", "size", "has_written"),
+    [(300, 1 << 20, True), (900, 200_000, False)],
+    ids=["1 MB after writing alone", "200 kB"],
+)
+def test_a_crowd_of_writers_is_answered(
+    machine: Machine, is_plain: bool, megabytes: int, count: int, size: int, has_written: bool
+) -> None:
+    """The counts are for 256 MB. The cache database has the AOF."""
+    crowd = count * megabytes // 256, size, has_written
+    machine.run(scenarios.crowd_writes, is_plain, megabytes, *crowd)
+
+
+def test_an_idle_pool_connects_to_the_smallest_cache(machine: Machine) -> None:
+    machine.run(scenarios.idle_pool_connects, 128, 2000)
 
 
 def test_a_higher_limit_never_lowers_maxmemory(machine: Machine) -> None:

@@ -14,8 +14,9 @@ def test_a_full_server_syncs_a_replica(machine: Machine, is_plain: bool) -> None
     machine.run(scenarios.sync_when_full, is_plain, 256)
 
 
-def test_a_full_plain_cache_upgrades_live(machine: Machine) -> None:
-    machine.run(scenarios.upgrade_when_full, True, 512)
+@pytest.mark.parametrize("megabytes", [290, 512])
+def test_a_full_plain_cache_upgrades_live(machine: Machine, megabytes: int) -> None:
+    machine.run(scenarios.upgrade_when_full, True, megabytes)
 
 
 def test_a_full_server_splits_beside_writes(machine: Machine, is_plain: bool) -> None:

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from actors.ipc.pressure import CACHE_UNIT_BYTES_MIN, PRESSURE, STEP_BYTES, Holder, Level, threshold
-from actors.system.footprint import advised_for, advised_maxmemory, process_bytes
+from actors.system.footprint import advised_for, advised_maxmemory, burst_bytes, process_bytes
 from protocol.settings.eviction import CACHE_CAUSES
 from router.config import Config
 
@@ -63,7 +63,8 @@ class CacheLimit:
     def _least_room(self, unit: int) -> int:
         """What the keys may always take: the advice, or what fits beside the processes."""
         processes = process_bytes(self._config["io-workers"] + self._config["shards"])
-        fitting = PRESSURE.limit_bytes - threshold(Level.GIVE_BACK, unit) - processes
+        limit = PRESSURE.limit_bytes
+        fitting = limit - threshold(Level.GIVE_BACK, unit) - processes - burst_bytes(limit)
         return max(fitting, self._advice)
 
     def capacity(self, keys: int, cached: int) -> int:

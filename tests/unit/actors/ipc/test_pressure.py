@@ -89,7 +89,7 @@ def test_there_is_no_client_budget_without_memory_protection(server):
 
 
 def test_a_maxmemory_above_the_advice_still_takes_writes(server):
-    server.board.configure(370 * MB, is_enforced=True)
+    server.board.configure(406 * MB, is_enforced=True)
     assert server.leave(25) == Level.AMPLE
     assert server.leave(8) == Level.REFUSE
 
@@ -109,7 +109,7 @@ def test_only_our_own_limit_refuses_writes(server):
 
 
 @pytest.mark.parametrize(
-    ("keys_mb", "is_enforced", "level"), [(425, True, 4), (426, True, 0), (0, False, 1)]
+    ("keys_mb", "is_enforced", "level"), [(436, True, 4), (437, True, 0), (0, False, 1)]
 )
 def test_the_last_steps_are_skipped_if_they_are_off_or_futile(server, keys_mb, is_enforced, level):
     server.keys = keys_mb * MB

@@ -80,7 +80,9 @@ def test_one_thing_that_is_wrong_is_found_alone(name: str, tmp_path: Path, confi
     assert not list(warnings(config.values, bad))
 
 
-@pytest.mark.parametrize(("limit", "processes", "advised"), [(1000, 2, 616), (256, 1, 79)])
+@pytest.mark.parametrize(
+    ("limit", "processes", "advised"), [(1000, 2, 636), (256, 1, 128), (128, 1, 25)]
+)
 def test_the_advised_maxmemory_leaves_room_for_the_server(
     tmp_path, config, limit, processes, advised
 ):
@@ -100,7 +102,7 @@ def test_a_container_without_room_for_data_is_not_advised_maxmemory_0(tmp_path, 
     assert "Provide more memory, or use fewer io-workers and shards" in text
 
 
-@pytest.mark.parametrize(("limit", "fails"), [(156, True), (170, False)])
+@pytest.mark.parametrize(("limit", "fails"), [(96, True), (110, False)])
 def test_a_replica_is_judged_as_maxmemory_auto_sizes_it(tmp_path, config, limit, fails):
     config.values.update({"shards": 1, "io-workers": 1})
     config.load(f"memory-limit {limit}mb\nmaxmemory-auto yes\nreplicaof primary 6379")
@@ -111,4 +113,4 @@ def test_the_advice_counts_a_stated_limit_and_the_backlog(tmp_path, config):
     config.values.update({"shards": 1, "io-workers": 1})
     config.load("memory-limit 256mb\nrepl-backlog-size 64mb\nmaxmemory 79mb")
     ((_, text),) = warnings(config.values, machine(tmp_path))
-    assert "at most 12mb" in text
+    assert "at most 60mb" in text

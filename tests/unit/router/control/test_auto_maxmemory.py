@@ -5,7 +5,14 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from actors.system.footprint import advised_for, advised_maxmemory
+from actors.system.container import reserve_of
+from actors.system.footprint import (
+    BASE_BYTES,
+    ROUTER_BYTES,
+    advised_for,
+    advised_maxmemory,
+    upgrade_bytes,
+)
 from router.command_line import read_command_line
 from router.config import auto_memory, sizing
 from router.control import auto_maxmemory
@@ -43,7 +50,7 @@ def follow(monkeypatch, readings, *, may_split=False, file=None):
         ([2, 2, 8, 2], [2]),  # one unreadable file has uncovered an ancestor's limit
         ([2, 2, MACHINE, MACHINE, MACHINE], [2]),
         ([MACHINE, MACHINE, 2], [MACHINE, 2]),
-        ([2, 2, 0.1, 0.1, 1, 1], [2, 1]),  # the advice for 0.1 would be 0, which means no limit
+        ([2, 2, 0.09, 0.09, 1, 1], [2, 1]),  # the advice for 0.09 would be 0, which means no limit
     ],
 )
 def test_it_follows_only_a_limit_that_it_can_trust(monkeypatch, readings, limits):
@@ -61,21 +68,21 @@ def test_a_higher_limit_never_gives_less(monkeypatch, cpus):
     values = {"shards": 1, "io-workers": 1}
     advice = {
         mb: auto_memory.automatic_maxmemory(values, mb << 20, may_split=True) >> 20
-        for mb in (*range(200, 1100), *range(1100, 5000, 13))
+        for mb in (*range(128, 1100), *range(1100, 5000, 13))
     }
     assert list(advice.values()) == sorted(advice.values())
-    assert (advice[256], advice[512]) == (79, 284 if cpus == 1 else 242)
+    assert (advice[256], advice[512]) == (128, 304 if cpus == 1 else 262)
 
 
 @pytest.mark.parametrize(
     ("setting", "advice"),
     [
-        ({}, (79, 329, 1558)),
-        ({"dashboard-port": 8080}, (79, 309, 1538)),
-        ({"appendonly": True}, (79, 304, 1532)),
-        ({"appendonly": False}, (79, 329, 1558)),
-        ({"sentinel-group": "main"}, (63, 226, 1455)),
-        ({"maxmemory-policy": "volatile-lru"}, (79, 242, 1471)),
+        ({}, (153, 329, 1558)),
+        ({"dashboard-port": 8080}, (133, 309, 1538)),
+        ({"appendonly": True}, (128, 304, 1532)),
+        ({"appendonly": False}, (153, 329, 1558)),
+        ({"sentinel-group": "main"}, (112, 246, 1475)),
+        ({"maxmemory-policy": "volatile-lru"}, (128, 262, 1491)),
     ],
 )
 def test_only_a_plain_cache_needs_no_reserves(monkeypatch, setting, advice):
@@ -89,7 +96,9 @@ def test_only_a_plain_cache_needs_no_reserves(monkeypatch, setting, advice):
     assert (found[256], found[512], found[2048]) == advice
 
 
-@pytest.mark.parametrize(("limit", "advice"), [(156, 0), (192, 28), (320, 143), (490, 312)])
+@pytest.mark.parametrize(
+    ("limit", "advice"), [(96, 0), (128, 31), (192, 95), (320, 197), (490, 314)]
+)
 def test_a_small_plain_cache_leaves_room_for_its_clients(limit, advice):
     values = {"shards": 1, "io-workers": 1, "maxmemory-policy": "allkeys-lru"}
     assert advised_for(limit << 20, values) == advice << 20
@@ -98,7 +107,7 @@ def test_a_small_plain_cache_leaves_room_for_its_clients(limit, advice):
 @pytest.mark.parametrize(
     ("options", "used_mb", "lent_mb"),
     [
-        ("--maxmemory 329mb", 329, 87),
+        ("--maxmemory 329mb", 329, 67),
         ("--maxmemory 329mb", 10, 10),
         ("--maxmemory 330mb", 329, 0),
         ("--maxmemory 200mb", 200, 0),
@@ -115,9 +124,20 @@ def test_a_plain_cache_gives_back_only_what_others_keep_free(
     assert auto_memory.lent_bytes(read_command_line(line.split()), used_mb << 20) == lent_mb << 20
 
 
+@pytest.mark.parametrize("limit_mb", [192, 256, 290, 384, 512])
+def test_a_full_plain_cache_can_make_room_for_a_live_upgrade(monkeypatch, limit_mb):
+    monkeypatch.setattr(auto_memory, "memory_bytes", lambda: limit_mb << 20)
+    monkeypatch.setattr(auto_memory, "default_shards", lambda: 1)
+    line = "--io-workers 1 --shards 1 --maxmemory-policy allkeys-lru"
+    config = read_command_line(line.split())
+    used = config.values["maxmemory"] = advised_for(limit_mb << 20, config.values)
+    spare = (limit_mb << 20) - BASE_BYTES - used - reserve_of(limit_mb << 20)
+    assert spare + auto_memory.lent_bytes(config, used, ROUTER_BYTES) >= upgrade_bytes(used, 1)
+
+
 def test_the_shards_of_a_higher_limit_count_only_once_that_is_confirmed(monkeypatch):
     _, found = follow(monkeypatch, [0.25, 0.25, 1, 1], may_split=True)
-    assert found == [79 << 20, advised_maxmemory(GB, 1, 4)]
+    assert found == [128 << 20, advised_maxmemory(GB, 1, 4)]
 
 
 @pytest.mark.parametrize("limit", [2, MACHINE])

@@ -46,8 +46,8 @@ def cache(monkeypatch):
     [
         (0, 80, 400),
         (0, 70, 320),
-        (0, 55, 274),
-        (0, 40, 137),
+        (0, 55, 295),
+        (0, 40, 147.5),
         (0, 25, 40),
         (200, 55, 300),
         (200, 25, 220),
@@ -66,10 +66,10 @@ def test_a_cache_within_the_advice_shrinks_only_from_step_two(cache, free_mb, ke
     assert min(cache.run(400, free_mb)) == pytest.approx(keys_mb, abs=0.1)
 
 
-@pytest.mark.parametrize(("free_mb", "keys_mb"), [(150, 325), (79, 325), (50, 274)])
+@pytest.mark.parametrize(("free_mb", "keys_mb"), [(150, 326.7), (79, 326.7), (50, 295)])
 def test_keys_that_a_long_command_has_yet_to_report_are_not_evicted(cache, free_mb, keys_mb):
     cache.keys = 50 * MB
-    assert cache.run(1, free_mb) == [keys_mb]
+    assert cache.run(1, free_mb) == [pytest.approx(keys_mb, abs=0.05)]
 
 
 def test_the_cache_shrinks_gradually_from_a_restored_limit(cache):

@@ -79,7 +79,7 @@ def test_a_full_server_with_the_advised_maxmemory_is_normal(maxmemory, resident,
 
 @pytest.mark.parametrize("is_automatic", [0, 1])
 def test_a_full_replica_with_the_automatic_maxmemory_is_normal(is_automatic):
-    sizes = f"maxmemory:{3109 * MB} used_memory:{3109 * MB} used_memory_rss:{3600 * MB}"
+    sizes = f"maxmemory:{3129 * MB} used_memory:{3129 * MB} used_memory_rss:{3600 * MB}"
     figures = f"{REPLICA} total_system_memory:{4096 * MB} {sizes} maxmemory_auto:{is_automatic}"
     assert bool(found("machine", figures)) != is_automatic
 

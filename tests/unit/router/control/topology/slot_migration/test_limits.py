@@ -93,9 +93,9 @@ def test_a_plan_finishes_with_exactly_the_memory_that_it_asks_for(rig, size, nee
     ("limit_mb", "index_mb", "ending"),
     [
         (2000, 0, "or save and restart the server with 'shards 3'"),
-        (2000, 200, "or save and restart the server with 'shards 3' and 'maxmemory 1391mb'"),
-        (1261, 0, "800 MB, then save and restart the server with 'shards 3' and 'maxmemory 800mb'"),
-        (260, 0, "too low for 3 shards, even after a restart"),
+        (2000, 200, "or save and restart the server with 'shards 3' and 'maxmemory 1411mb'"),
+        (1236, 0, "800 MB, then save and restart the server with 'shards 3' and 'maxmemory 800mb'"),
+        (200, 0, "too low for 3 shards, even after a restart"),
     ],
 )
 def test_the_advised_restart_fits(rig, monkeypatch, limit_mb, index_mb, ending):
@@ -106,7 +106,7 @@ def test_the_advised_restart_fits(rig, monkeypatch, limit_mb, index_mb, ending):
 
 
 def test_the_advised_restart_leaves_an_automatic_maxmemory_alone(rig, monkeypatch):
-    monkeypatch.setattr(limits, "memory_bytes", lambda: 1261 * MB)
+    monkeypatch.setattr(limits, "memory_bytes", lambda: 1236 * MB)
     rig.sizes, rig.spare, rig.config.values["maxmemory-auto"] = [HASHES] * 1024, MB, True
     refusal = rig.assess(range(128), 2, 3).refusal
     assert refusal.endswith("800 MB, then save and restart the server with 'shards 3'")
