@@ -3,7 +3,7 @@
 1. Read the arguments and the config file, and open the log.
 2. Bind the listening sockets. Doing this early reports a port conflict without delay.
 3. Import the workers' and shards' code. That is slow, but lets a forked child start in
-   milliseconds.
+   milliseconds. Features that most servers do not use are imported where they are set up.
 4. Create the shared memory and the directory for IPC sockets.
 5. Fork the shards and workers, and run until shutdown.
 """
@@ -18,7 +18,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.container import STATED, has_memory_limit, memory_bytes
 from actors.system.descriptors import (
@@ -28,11 +28,13 @@ from actors.system.descriptors import (
     router_descriptors,
 )
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
+from actors.system.immortal import immortalize
 from actors.system.process import disable_huge_pages, use_one_arena
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
 from persistence.files.mode_file import Mode
 from persistence.files.ownership import DirectoryInUse
+from protocol.commands import Command, CommandTable
 from protocol.settings.cluster_mode import is_cluster_node
 from protocol.version import REPORTED
 from router.acl.users import Acl, UsersError
@@ -66,15 +68,17 @@ from router.control.topology.key_groups.startup import choose_key_groups
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from sessions.net.tls_reload import CertificateWatcher
 
+if TYPE_CHECKING:
+    from actors.ipc.boot import Boot
+    from protocol.table import NativeTable
+
 DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 """The default pid file of a daemon. It is redis-server's, so existing init scripts find it."""
 
 
 def load_program(config: Config) -> Program:
     """Import the child processes' code, and return their entry points and the command table."""
-    from protocol.commands import CommandTable
     from protocol.table import NativeTable
-    from replication.process.replicator import replicator_main
     from router.control.commands.membership import routed_to_bus
     from router.control.commands.sharing import routed_to_group
     from router.control.info.rendering import InfoSections
@@ -97,9 +101,16 @@ def load_program(config: Config) -> Program:
         partial(worker_main, table=for_clients),
         partial(shard_main, table=native),
         table,
-        partial(replicator_main, table=native),
+        partial(_replicator_main, table=native),
         InfoSections,
     )
+
+
+def _replicator_main(boot: Boot, table: NativeTable) -> None:
+    """Import the replicator in its own process, because most servers never start one."""
+    from replication.process.replicator import replicator_main
+
+    replicator_main(boot, table)
 
 
 def pin_program() -> None:
@@ -292,6 +303,7 @@ def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, A
     """
     program = load(config)
     pin_program()
+    immortalize(Command)
     return program, Acl(config, program.table)
 
 

@@ -106,6 +106,11 @@ def pss_bytes(roots: list[int]) -> int:
     return _sum_kib(roots, "smaps_rollup", "Pss:")
 
 
+def own_anonymous_bytes(roots: list[int]) -> int:
+    """Return the anonymous part of `pss_bytes`, which a container cannot reclaim."""
+    return _sum_kib(roots, "smaps_rollup", "Pss_Anon:")
+
+
 def anonymous_bytes() -> int:
     """Return the whole machine's anonymous memory. A shared page counts once."""
     for line in (PROC / "meminfo").read_text().splitlines():

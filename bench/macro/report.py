@@ -99,7 +99,7 @@ def _startup(result: dict[str, Any]) -> str:
     for name in result["rows"]:
         row = result["measured"].get(name)
         if row is None:
-            rows.append([name, *["failed"] * 4])
+            rows.append([name, *["failed"] * 5])
         else:
             rows.append(
                 [
@@ -107,10 +107,12 @@ def _startup(result: dict[str, Any]) -> str:
                     f"{row['ready_seconds'] * 1e3:.0f}",
                     f"{row['idle_cpu_percent']:.2f}",
                     f"{row['pss_bytes'] / 2**20:.1f}",
+                    f"{row['anonymous_bytes'] / 2**20:.1f}",
                     str(row["processes"]),
                 ]
             )
-    return table(["", "ready after ms", "idle CPU %", "PSS MiB", "processes"], rows)
+    titles = ["", "ready after ms", "idle CPU %", "PSS MiB", "anonymous MiB", "processes"]
+    return table(titles, rows)
 
 
 TABLES: dict[str, Callable[[dict[str, Any]], str]] = {

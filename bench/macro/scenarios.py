@@ -187,7 +187,7 @@ memory = one_after_the_other(growth)
 
 
 def startup(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
-    """Measure the time from exec to the first PONG, then the idle CPU use and PSS."""
+    """Measure the time from exec to the first PONG, then the idle CPU use and memory."""
     rows: dict[str, dict[str, Any]] = {}
 
     def idle(server: Server) -> dict[str, float]:
@@ -199,6 +199,7 @@ def startup(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
         return {
             "idle_cpu_percent": 100 * used / options.idle_seconds,
             "pss_bytes": process.pss_bytes(server.roots),
+            "anonymous_bytes": process.own_anonymous_bytes(server.roots),
             "processes": sum(len(process.tree(root)) for root in server.roots),
         }
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
+import zlib
 from typing import Final
 
 from actors.system.memory_file import memory_file
@@ -41,7 +42,7 @@ class PinnedFile:
     def __init__(self, path: str, *, copy: bool) -> None:
         """Keep the file readable even if it is later deleted or replaced. Raises OSError.
 
-        With `copy`, its contents are read into memory. Otherwise it is memory-mapped, which takes
+        With `copy`, it is compressed into memory. Otherwise it is memory-mapped, which takes
         no memory but loses the contents if the file is overwritten in place.
         """
         self.path = path
@@ -49,7 +50,7 @@ class PinnedFile:
         with open(path, "rb", buffering=0) as file:
             self._inode, self._size, self._modified_ns = _identity(file.fileno())
             if copy or not self._size:
-                self._copy = file.readall()
+                self._copy = zlib.compress(file.readall(), level=1)
                 return
             self._address = _mmap(0, self._size, mmap.PROT_READ, mmap.MAP_PRIVATE, file.fileno(), 0)
             if self._address == -1:
@@ -65,8 +66,9 @@ class PinnedFile:
         Raises OverwrittenError if they are lost because the file was overwritten in place. An
         overwrite that keeps the file's size is not detected. May also raise OSError.
         """
-        contents = memoryview(self._copy)
-        if self._address:
+        if not self._address:
+            contents = memoryview(zlib.decompress(self._copy))
+        else:
             inode, size, _ = _identity(self.path)
             if inode == self._inode and size != self._size:  # misses a same-size overwrite
                 raise OverwrittenError(self.path)

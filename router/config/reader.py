@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-import difflib
 import glob
 import os
 import re
@@ -163,6 +162,8 @@ def suggestion(name: str, known: Collection[str]) -> str:
     """Return a "Did you mean" line if `name` looks like a misspelled known name, else ""."""
     if name in known or len(name) > SUGGESTED_LENGTH_MAX:
         return ""
+    import difflib
+
     close = difflib.get_close_matches(name, known, n=1, cutoff=SIMILARITY_MIN)
     return f"\nDid you mean '{close[0]}'?" if close else ""
 

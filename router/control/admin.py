@@ -20,7 +20,7 @@ from protocol.settings.words import bytes_of
 from router.common.log import logger
 from router.config import Config, SetError, is_sensitive
 from router.control.components import Components, inject
-from router.control.group.membership.elections import Refused
+from router.control.group.membership.errors import Refused
 from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.supervisor.fanout import begin_waits
 from router.control.topology.resizing.resizer import ResizeError

@@ -41,13 +41,8 @@ from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.barrier import Barrier
 from router.control.durability.snapshots.saving import Saver
-from router.control.group.membership.elections import Elections
 from router.control.group.membership.guarantee import fields_without_group
-from router.control.group.membership.member import Member
-from router.control.group.membership.port_gate import PortGate
 from router.control.group.membership.stepping_aside import step_aside
-from router.control.group.shared_config.applier import Applier
-from router.control.group.shared_config.sharing import Sharing
 from router.control.health.monitor import HealthMonitor
 from router.control.lifecycle.crash_restart import CrashRestart
 from router.control.lifecycle.endpoint import Endpoint
@@ -95,6 +90,10 @@ from sessions.net.tls_reload import CertificateWatcher
 
 if TYPE_CHECKING:
     from router.control.bus.bus import Bus
+    from router.control.group.membership.elections import Elections
+    from router.control.group.membership.member import Member
+    from router.control.group.membership.port_gate import PortGate
+    from router.control.group.shared_config.sharing import Sharing
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +227,9 @@ class Assembly(Components):
             self.bus = Bus(config, supervisor, NodeRole(self.node_data, replication))
         if self.sharing is None:
             return
+        from router.control.group.membership.member import Member
+        from router.control.group.membership.port_gate import PortGate
+
         if config["primary-port"]:
             self.gate = PortGate(
                 replication, self._set_primary_port, self._publish, self._stopped_for_election_at
@@ -324,6 +326,8 @@ class Assembly(Components):
             self.auto_maxmemory,
         )
         if self.sharing is not None and self.member is not None:
+            from router.control.group.shared_config.applier import Applier
+
             configure = partial(self.configurator.change, keeps_users=True)
             applier = Applier(self.sharing.state, self.supervisor, self.users.send_users, configure)
             roster = self.member.roster

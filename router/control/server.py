@@ -25,7 +25,6 @@ from router.control.durability.startup import release_space
 from router.control.group.membership.stalls import StallFence
 from router.control.group.membership.standing import StandingQuery
 from router.control.group.membership.stepping_down import StepDown
-from router.control.group.shared_config.sharing import ForeignRecord, Sharing
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import GO_ON
 from router.control.process.banner import say_ready
@@ -59,8 +58,11 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     except RenameError as error:
         logger.critical("Invalid configuration: %s", error)
         return 1
-    sharing = Sharing(config, acl) if config["sentinel-group"] else None
-    if sharing is not None:
+    sharing = None
+    if config["sentinel-group"]:
+        from router.control.group.shared_config.sharing import ForeignRecord, Sharing
+
+        sharing = Sharing(config, acl)
         try:
             await sharing.open(is_upgrade=startup.predecessor.lives)
         except ForeignRecord as error:

@@ -6,10 +6,13 @@ import contextlib
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from actors.ipc.messages import Caller, ChangeUsers
-from router.control.group.shared_config.sharing import Sharing
 from router.control.supervisor.supervisor import Supervisor
+
+if TYPE_CHECKING:
+    from router.control.group.shared_config.sharing import Sharing
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import uvloop
 import zmq
@@ -53,7 +53,6 @@ from router.worker.idle_indexes import IdleIndexes
 from router.worker.polls.keyspace import KeyspaceView
 from router.worker.polls.polls import Polls
 from router.worker.polls.role import RoleView
-from router.worker.primary_port.port import PrimaryPort
 from router.worker.queue_probe import QueueProbe
 from sessions.acl.renames import use_renames
 from sessions.cluster.cluster import Cluster
@@ -73,6 +72,9 @@ from sessions.stats.slowlog import Monitor
 from shards.memory.heap import trim_memory
 from shards.modules.search.index.settings import SEARCH
 from shards.series_tables.link_windows import join_windows
+
+if TYPE_CHECKING:
+    from router.worker.primary_port.port import PrimaryPort
 
 GARBAGE_INTERVAL_SECONDS = 5.0
 CRON_SECONDS = 0.1
@@ -181,6 +183,8 @@ class Worker(Host):
             self.polls = Polls(self, boot, self.table, self._live_counters(), keyspace)
             self.batcher.on_unconfirmed = partial(boot.status_board.counts.set_unconfirmed, index)
             if self.settings.get("primary-port"):
+                from router.worker.primary_port.port import PrimaryPort
+
                 role = RoleView(boot)
                 self.primary_port = PrimaryPort(
                     self.connections, self.clients, self.guard, lambda: role.state

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import base64
-import calendar
 import contextlib
 import re
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -77,7 +77,8 @@ def _parse(der: bytes) -> Certificate:
 def _time(tag: int, text: bytes) -> int:
     if tag == UTC_TIME_TAG:
         text = (b"20" if text < b"50" else b"19") + text
-    return calendar.timegm((int(text[:4]), *(int(text[at : at + 2]) for at in range(4, 14, 2))))
+    month, day, hour, minute, second = (int(text[at : at + 2]) for at in range(4, 14, 2))
+    return int(datetime(int(text[:4]), month, day, hour, minute, second, tzinfo=UTC).timestamp())
 
 
 def _elements(der: bytes) -> list[tuple[int, bytes]]:

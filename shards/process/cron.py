@@ -7,6 +7,7 @@ import gc
 import logging
 import time
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from actors.ipc.boot import Boot
 from actors.ipc.pressure import PRESSURE
@@ -21,7 +22,6 @@ from shards.lane.context import Settings
 from shards.lane.pace import Pace
 from shards.migration.compaction import Compactor
 from shards.modules.timeseries.labels import purge_labels
-from shards.port.port import ShardPort
 from shards.process.compression import Compression
 from shards.process.key_sampling import KeySampling
 from shards.process.memory_stats import used_memory
@@ -29,6 +29,9 @@ from shards.process.ordered_census import OrderedCensus
 from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
 from shards.views.field_expiry import expire_fields, has_field_ttls
+
+if TYPE_CHECKING:
+    from shards.port.port import ShardPort
 
 EXPIRE_SHARE = 1 / 3
 """Active expiry's share of a busy shard's time, as for redis-server's slow and fast cycles."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import zmq
 
@@ -23,9 +23,11 @@ from actors.ipc.zmtp import ZmtpLink
 from persistence.commit.debts import WAITING
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
-from shards.port.hearing import Hearing
-from shards.port.port import ShardPort
 from shards.process.scheduler import Scheduler
+
+if TYPE_CHECKING:
+    from shards.port.hearing import Hearing
+    from shards.port.port import ShardPort
 
 PORTS = 1 << 12
 """Peer numbers from this one up are other shards' ports; lower ones are workers."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.boot import Boot
 from actors.system.diagnosis import apply_diagnosis
@@ -14,9 +14,11 @@ from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
 from shards.lane.context import Settings
 from shards.modules.search.index.settings import SEARCH
-from shards.port.port import ShardPort
 from shards.process.compression import Compression
 from shards.process.key_sampling import KeySampling
+
+if TYPE_CHECKING:
+    from shards.port.port import ShardPort
 
 NEVER_MS = 10**9
 """The cap on latency-monitor-threshold. No event takes longer, so higher values mean the same."""

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import uvloop
 
@@ -54,7 +54,6 @@ from shards.migration.compaction import Compactor
 from shards.migration.moving import ALL_SLOTS, Moving
 from shards.modules import native
 from shards.modules.definitions import current_definitions, restore_definitions
-from shards.port.port import ShardPort
 from shards.process import aof_control, node
 from shards.process.compression import Compression
 from shards.process.cron import Cron
@@ -73,6 +72,9 @@ from shards.process.scheduler import Scheduler
 from shards.process.server_load import follow_server_load
 from shards.process.stats import StatsReporter
 from shards.replica.replica import ShardReplica
+
+if TYPE_CHECKING:
+    from shards.port.port import ShardPort
 
 HARMLESS = (
     frozenset({"heartbeat", "histogram", "histograms", "stats"})
@@ -197,6 +199,8 @@ class ShardProcess:
         )
         self.port: ShardPort | None = None
         if boot.topology.nodes:
+            from shards.port.port import ShardPort
+
             self.port = ShardPort(
                 table,
                 self.executor,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.messages import Stats
 from actors.ipc.zmtp import link_stats, reset_link_stats
@@ -13,12 +13,14 @@ from shards.durability.saving import Saving
 from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
 from shards.memory.heap import allocator_figures
-from shards.port.port import ShardPort
 from shards.process.cron import Cron
 from shards.process.loader import Loader
 from shards.process.memory_stats import MemoryStats, used_memory
 from shards.process.scheduler import Scheduler
 from shards.views.field_expiry import expired_fields, hashes_with_field_ttls
+
+if TYPE_CHECKING:
+    from shards.port.port import ShardPort
 
 
 class StatsReporter:

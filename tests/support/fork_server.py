@@ -82,6 +82,7 @@ def preload() -> Program:
     main.pin_program()
     users.Catalog = functools.cache(users.Catalog)
     users.Catalog(program.table)
+    main.immortalize(main.Command)
     return program
 
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import Caller
@@ -23,8 +23,6 @@ from router.config import Config
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.durability.aof.rewriting import Rewriter
-from router.control.group.membership.elections import Elections
-from router.control.group.membership.member import Member
 from router.control.group.membership.queries import QueryError
 from router.control.replication.failover import Failover, replicas_at
 from router.control.replication.role import DAMAGED, Address, Replication
@@ -32,6 +30,10 @@ from router.control.supervisor.supervisor import Supervisor
 from sessions.commands.replication import NOT_A_FLAG
 from shards.arguments.options import int64
 from shards.arguments.timeouts import duration_ms
+
+if TYPE_CHECKING:
+    from router.control.group.membership.elections import Elections
+    from router.control.group.membership.member import Member
 
 WAITS: dict[str, Any] = {
     "group": "generic",

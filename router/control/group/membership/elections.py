@@ -27,6 +27,7 @@ from router.config import Config
 from router.config.endpoints import endpoints_of
 from router.control.group.membership import guarantee
 from router.control.group.membership.decision import Address, Fields
+from router.control.group.membership.errors import Refused
 from router.control.group.membership.guarantee import Survey, ballot_in
 from router.control.group.membership.queries import Queries
 from router.control.group.membership.roster import Roster
@@ -51,10 +52,6 @@ FLUSH_ALL_SECONDS_MAX: Final = 0.5
 """How long a primary waits for all replicas to catch up. After that, one replica is enough."""
 POLL_SECONDS: Final = 0.005
 SUPERSEDED: Final = "STALE This server has moved on from that election"
-
-
-class Refused(Exception):
-    """An election request was refused. The message is the error reply to the sentinel."""
 
 
 @dataclass(eq=False, repr=False)
