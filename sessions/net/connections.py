@@ -42,10 +42,11 @@ CLIENT_LIMIT_MIN: Final = 128 << 10
 """The floor for maxmemory-clients. Below it, every client would be evicted."""
 
 
-def receive_buffer_bytes(limit: int) -> int:
-    """Return the size of a client's receive buffer under a memory limit. 0 means autotuning."""
-    is_small = limit < min(LARGE_LIMIT_BYTES, installed_bytes())
-    return limit // RECEIVE_BUFFERS_PER_LIMIT if is_small else 0
+def receive_buffer_bytes() -> int:
+    """Return the size of a client's receive buffer under the memory limit. 0 means autotuning."""
+    limit = PRESSURE.limit_bytes
+    is_bounded = PRESSURE.is_enforced and limit < min(LARGE_LIMIT_BYTES, installed_bytes())
+    return limit // RECEIVE_BUFFERS_PER_LIMIT if is_bounded else 0
 
 
 class Connections:
@@ -81,6 +82,8 @@ class Connections:
     def listen(self, listeners: Sequence[Listener]) -> None:
         """Replace the listening sockets."""
         given_up, self.listeners = self.listeners, listeners
+        if size := receive_buffer_bytes():
+            self.reactor.set_receive_buffers(size, listeners)
         takers: dict[socket.socket, Take] = {
             listener: self.takers.get(listener.kind) for listener in listeners
         }
@@ -166,8 +169,8 @@ class Connections:
         is_limited = PRESSURE.is_enforced and PRESSURE.room_until(Level.GIVE_BACK) < ample
         budget = max(self._share_of_room(Level.GIVE_BACK), PRESSURE.unit_bytes // 4)
         self.reactor.set_send_budget(budget if is_limited else 0)
-        limit = PRESSURE.limit_bytes if PRESSURE.is_enforced else 0
-        self.reactor.set_receive_buffers(receive_buffer_bytes(limit))
+        if (size := receive_buffer_bytes()) != self.reactor.receive_bytes:
+            self.reactor.set_receive_buffers(size, self.listeners)
 
     def flush_before_exit(self) -> None:
         """Hand the clients' remaining output to the kernel, which delivers it after the exit."""

@@ -439,14 +439,18 @@ cdef class Reactor(Poller):
         for session in self.send_budget.review(size, self.dispatcher.sessions):
             session.mark_dirty()
 
-    def set_receive_buffers(self, int size):
-        """Fix the size of every connection's receive buffer. 0 leaves it to the kernel."""
+    def set_receive_buffers(self, int size, listeners):
+        """Fix the size of every connection's receive buffer. 0 leaves it to the kernel.
+
+        A new connection inherits it from `listeners`, and so never offers a larger window.
+        """
         cdef Session session
-        if size != self.receive_bytes:
-            self.receive_bytes = size
-            for session in self.dispatcher.sessions:
-                if session is not None and session.fd >= 0:
-                    limit_received(session.fd, size)
+        self.receive_bytes = size
+        for listener in listeners:
+            limit_received(listener.fileno(), size)
+        for session in self.dispatcher.sessions:
+            if session is not None and session.fd >= 0:
+                limit_received(session.fd, size)
 
     def flush_before_exit(self, int64_t size):
         """Let the kernel take the output that the send budget has kept here, up to `size` more."""

@@ -10,6 +10,7 @@ cdef extern from *:
     #include <netinet/in.h>
     #include <netinet/tcp.h>
     #include <stdint.h>
+    #include <sys/param.h>
     #include <sys/socket.h>
     #include <unistd.h>
 
@@ -44,8 +45,16 @@ cdef extern from *:
         }
     }
     static inline void shardis_limit_received(int fd, int size) {
+        struct tcp_info info = {0};
+        int least = 0;
+        socklen_t info_length = sizeof info, length = sizeof least;
+        if (size) {
+            getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &info_length);
+            getsockopt(fd, SOL_SOCKET, SO_RCVBUF, &least, &length);
+            least = MIN(least, 2 * (int)info.tcpi_advmss);
+        }
         /* The kernel doubles SO_RCVBUF and locks it. With no lock, autotuning resumes. */
-        size /= 2;
+        size = MAX(size, least) / 2;
         setsockopt(fd, SOL_SOCKET, size ? SO_RCVBUF : SO_BUF_LOCK, &size, sizeof size);
     }
     static inline void shardis_reset_on_close(int fd) {
@@ -57,7 +66,8 @@ cdef extern from *:
     size_t socket_bytes "shardis_socket_bytes"(int fd) noexcept nogil
     # Accept only about `size` bytes beyond those in flight. 0 restores the system's default.
     void limit_unsent "shardis_limit_unsent"(int fd, int size) noexcept nogil
-    # Fix the receive buffer at `size` bytes. 0 lets the kernel enlarge it again.
+    # Fix the receive buffer at `size` bytes. 0 lets the kernel enlarge it again. It does not shrink
+    # below two segments, which are 64 KiB each on loopback, or the sender would stall.
     void limit_received "shardis_limit_received"(int fd, int size) noexcept nogil
     # After an ordinary close, the kernel keeps the unsent output for minutes.
     void reset_on_close "shardis_reset_on_close"(int fd) noexcept nogil

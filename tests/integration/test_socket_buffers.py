@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import struct
 
 import pytest
 
@@ -122,3 +123,30 @@ def test_a_dropped_client_leaves_nothing_in_the_kernel(own_server: Start) -> Non
         assert writer.call("CONFIG", "SET", "memory-limit", limit) == OK
         until(lambda: writer.call("PUBLISH", "c", NOISE) == b":0\r\n")
         until(lambda: evicted(server) == 1 and not unsent_bytes(server), 10)
+
+
+@pytest.mark.parametrize("is_lowered", [False, True], ids=["at the start", "while connected"])
+def test_a_small_receive_buffer_does_not_stall_a_local_writer(
+    own_server: Start, is_lowered: bool
+) -> None:
+    """A window below the sender's segment size opens only after a timeout of 200 ms."""
+
+    def segment_and_window() -> tuple[int, int]:
+        """Return the sender's tcpi_snd_mss and tcpi_snd_wnd."""
+        figures = client.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 232)
+        return struct.unpack_from("I", figures, 16)[0], struct.unpack_from("I", figures, 228)[0]
+
+    limit = "0" if is_lowered else "128mb"
+    server = own_server(shards=1, workers=1, extra=("--memory-limit", limit))
+    with server.client() as client:
+        for _ in range(5):
+            assert client.call("SET", "page", NOISE) == OK
+        assert client.call("CONFIG", "SET", "memory-limit", "128mb") == OK
+
+        def is_bounded() -> bool:
+            assert client.call("SET", "page", NOISE) == OK
+            return segment_and_window()[1] <= (128 if is_lowered else 32) << 10
+
+        until(is_bounded)
+        segment, window = segment_and_window()
+        assert segment <= window

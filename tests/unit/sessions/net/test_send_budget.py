@@ -13,6 +13,7 @@ from tests.support.resp_client import bulk, encode
 from tests.support.rig import Rig
 
 KIB, MIB = 1 << 10, 1 << 20
+SO_BUF_LOCK = 72
 SO_MEMINFO, NOTSENT_LOWAT = 55, 25
 UNBUDGETED_BYTES = 128 * KIB  # what any socket accepts, with its last segment
 
@@ -136,6 +137,9 @@ def test_receive_buffers_follow_the_memory_limit(stack, monkeypatch):
     def size(connection):
         return connection.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
 
+    def is_fixed(connection):
+        return connection.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK) != 0
+
     def connect():
         stack.enter_context(socket.create_connection(listener.getsockname()))
         ours = stack.enter_context(listener.accept()[0])
@@ -148,15 +152,18 @@ def test_receive_buffers_follow_the_memory_limit(stack, monkeypatch):
     monkeypatch.setattr(connections, "SWEEP_SECONDS_MIN", 0)
     owner = connections.Connections(rig.dispatcher, rig.reactor, Mock(), {}, Mock(), rig.tick)
     listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-    old = connect()
-    default = size(old)
-    for limit_mb, buffer_kb in (256, 64), (128, 32), (768, 192):
+    owner.listeners, old = [listener], connect()
+    # On loopback, an open connection keeps room for two segments of 64 KiB.
+    for limit_mb, new_kb, old_kb in (768, 192, 192), (256, 64, 128), (128, 32, 128):
         pressure.limit_bytes = limit_mb * MIB
         owner.sweep()
-        assert size(old) == size(connect()) == buffer_kb * KIB
+        assert size(connect()) == new_kb * KIB
+        assert size(old) == pytest.approx(old_kb * KIB, abs=KIB)
+    assert is_fixed(old)
     pressure.is_enforced = False
     owner.sweep()
-    assert size(connect()) == default
+    assert not is_fixed(old)
+    assert not is_fixed(connect())
 
 
 @pytest.mark.parametrize(
@@ -167,4 +174,5 @@ def test_only_a_small_limit_bounds_the_receive_buffers(
     monkeypatch, limit_mb, machine_mb, buffer_kb
 ):
     monkeypatch.setattr(connections, "installed_bytes", lambda: machine_mb * MIB)
-    assert connections.receive_buffer_bytes(limit_mb * MIB) == buffer_kb * KIB
+    monkeypatch.setattr(connections, "PRESSURE", Mock(limit_bytes=limit_mb * MIB))
+    assert connections.receive_buffer_bytes() == buffer_kb * KIB
