@@ -102,7 +102,7 @@ def assess(
         found = asdict(assessment(capture, statistics, cpus))
     except NoCommands as error:
         if gain and not as_json:  # an idle server still has values
-            _say(gain.describe(statistics.data_bytes))
+            _say(gain.describe())
         details: dict[str, Any] = {"compression": asdict(gain)} if gain else {}
         if names := ", ".join(error.unsupported):
             reason = f"{error}\nUnsupported commands: {names}"
@@ -117,7 +117,7 @@ def assess(
         _show(found)
         if gain:
             click.echo()
-            _say(gain.describe(statistics.data_bytes))
+            _say(gain.describe())
     click.get_current_context().exit(EXIT_NO if found["unsupported_commands"] else 0)
 
 

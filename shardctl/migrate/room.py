@@ -6,19 +6,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from actors.system import footprint
-from shardctl.common.caches import Room, counted_bytes
+from shardctl.common.caches import Room
 from shardctl.common.render import human
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate.budget import MORE_MEMORY, measure
-from shardctl.migrate.compression import estimate_gain
+from shardctl.migrate.compression import data_bytes, estimate_gain
 from shardctl.migrate.servers import Server
 from shardctl.migrate.settings import COMPRESSION
 
 SAMPLED_KEYS: Final = 1000
 SYNC_BYTES: Final = footprint.PROCESS_BYTES + (16 << 20)
 """What a syncing replica takes beyond the smallest server: its replicator and its buffers."""
-NOT_DATA: Final = ("used_memory_startup", "mem_clients_normal", "mem_replication_backlog")
-"""Redis counts these in used_memory."""
 
 
 def findings(
@@ -88,13 +86,11 @@ def _empty_room(target: Server, copied: Mapping[str, str]) -> Room:
 
 def _data_bytes(source: Server, *, compresses: bool) -> int:
     """Estimate the source's data on a target that `compresses` strings, or does not."""
+    if compresses and (gain := estimate_gain(source.target)):
+        return gain.compressed_bytes
     info = source.optional_info("memory")
-    others = 0 if "mem_cached" in info else sum(int(info.get(name, 0)) for name in NOT_DATA)
     saved = int(info.get("compressed_strings_plain_bytes", 0))
-    saved -= int(info.get("compressed_strings_stored_bytes", 0))
-    plain = max(counted_bytes(info) - others + saved, 0)
-    gain = estimate_gain(source.target) if compresses else None
-    return int(plain / gain.ratio) if gain else plain
+    return data_bytes(info) + saved - int(info.get("compressed_strings_stored_bytes", 0))
 
 
 def _evictable_share(source: Server, room: Room) -> float:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from random import Random
 
 import pytest
 
 from shardctl.common.client import Target
 from shardctl.migrate import surprises
+from shardctl.migrate.compression import data_bytes
 from shardctl.migrate.servers import Server
 from tests.support.migrations import migrate
+from tests.support.replicas import info
 from tests.support.servers import Oracle
 from tests.support.shardctl import shardctl
 
@@ -91,3 +94,19 @@ def test_the_check_names_what_the_target_lacks(start_source, shardis):
     assert "client-output-buffer-limit is" in text
     assert "cached scripts (1)" in text
     assert f"shardctl assess --from 127.0.0.1:{source.port}" in text
+
+
+@pytest.mark.parametrize("jobs", [0, 100_000])
+def test_the_gain_of_compression_does_not_extend_to_long_lists(start_source, own_server, jobs):
+    source, ours = start_source(), own_server(extra=("--compress-strings", "yes"))
+    job = Random(0).randbytes(100)
+    for server in source, ours:
+        with server.client(60) as client:
+            client.pipeline(("SET", n, (b"<p>%d</p>" % n * 1000)[:8200]) for n in range(3000))
+            client.pipeline(("RPUSH", f"jobs{n % 3}", *[job] * 100) for n in range(3 * jobs // 100))
+    found = json.loads(shardctl(source, "assess", "--seconds=0.1", "--json").stdout)["compression"]
+    truth = data_bytes(info(ours, "memory"))
+    if jobs:
+        assert found["compressed_bytes"] == pytest.approx(truth, rel=1 / 3)
+    else:
+        assert found["ratio"] > 10
