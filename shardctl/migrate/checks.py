@@ -12,7 +12,7 @@ from protocol.settings.eviction import NO_EVICTION
 from shardctl.common.render import number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
-from shardctl.migrate import group, probes, surprises, timeseries
+from shardctl.migrate import group, inexact_writes, probes, surprises
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.aliases import alias_findings
 from shardctl.migrate.cutover import FENCE, MIN_REPLICAS, undo_command, unfenced
@@ -27,7 +27,6 @@ PAUSES_WRITES: Final = (6, 2)
 FENCES_SCRIPTS: Final = (6, 2, 7)
 NEWEST: Final = {"redis_version": (8, 12), "valkey_version": (9, 2)}
 """The newest releases whose RDB formats shardis knows."""
-TESTED: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
 REPLICATED_AS_OTHERS: Final = frozenset({"himport|set"})
 """Write commands that shardis lacks, but that replicas receive as commands that it has."""
 KEYS_SHOWN_MAX: Final = 5
@@ -52,6 +51,7 @@ class Plan:
     pacer: Pacer
     search: migrate_search.SearchOptions
     skips_types: bool = False
+    trusted: frozenset[str] = frozenset()  # from --trust-command
 
 
 def check(plan: Plan, progress: Progress) -> list[Finding]:
@@ -66,9 +66,8 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += migrate_search.findings(plan.sources[0], plan.search)
         found += alias_findings(plan.sources[0], plan.search)
         found += _target_indexes(plan)
-        found += _json_dialect(plan)
-        found += _vector_updates(plan)
-        found += _series_increments(plan)
+        if not plan.is_scan:
+            found += inexact_writes.findings(plan.sources, plan.trusted)
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
@@ -110,14 +109,11 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
             "Leave the sentinels running until your clients use the target, and then stop them.",
         )
     for field, newest in NEWEST.items():
-        if (version := parse_version(theirs.get(field, ""))[:2]) > TESTED[field]:
+        if parse_version(theirs.get(field, ""))[:2] > newest:
             yield risk(
                 f"Version {theirs[field]} is newer than any that shardis is tested with.",
                 "If the sync stops at a newer RDB version, set rdb-version-check relaxed on the "
-                "target."
-                if version > newest
-                else "Its RDB format is tested only with files built from its description. "
-                "Use --verify-keys 0 to compare all keys.",
+                "target.",
             )
     if group.has_sentinels(target):
         yield from group.findings(target, is_scan=plan.is_scan)
@@ -239,40 +235,6 @@ def _target_indexes(plan: Plan) -> Iterator[Finding]:
             f"The sync would delete the target's search indexes: {', '.join(lost)}.",
             "Use --force, and create them again after the migration.",
         )
-
-
-def _json_dialect(plan: Plan) -> Iterator[Finding]:
-    """Warn if the migration replicates a source that uses valkey-json.
-
-    The target would replay the source's JSON commands with the semantics of Redis 8, which differ.
-    """
-    if plan.is_scan:
-        return
-    for source in plan.sources:
-        for entry in source.optional("MODULE", "LIST") or ():
-            if migrate_search.pairs(entry).get("name") == "json":
-                yield risk(
-                    "Some JSON writes act differently in the source's json module than in "
-                    "Redis 8, such as a JSON.DEL that empties a document. They can stop the sync "
-                    "or make a copy differ.",
-                    "If clients write JSON during the migration, use --mode scan.",
-                )
-
-
-def _vector_updates(plan: Plan) -> Iterator[Finding]:
-    for source in () if plan.is_scan else plan.sources:
-        used = {name.lower() for name in source.optional_info("commandstats")}
-        if "cmdstat_vadd" in used and "shardis_version" not in source.info("server"):
-            yield risk(
-                "Redis 8.8 does not replicate a VADD that updates an existing element, and the "
-                "verification only notices updates that precede it, in the keys that it samples.",
-                "Until the cutover, have clients send VREM before such a VADD, or use --mode scan.",
-            )
-
-
-def _series_increments(plan: Plan) -> Iterator[Finding]:
-    if not plan.is_scan and any(map(timeseries.may_drift, plan.sources)):
-        yield risk(timeseries.DRIFT, timeseries.DRIFT_ADVICE)
 
 
 def _relay(plan: Plan) -> Iterator[Finding]:

@@ -17,6 +17,7 @@ from shardctl.diagnosis.doctor import show_findings
 from shardctl.migrate.address import parse_source
 from shardctl.migrate.checks import Plan, check
 from shardctl.migrate.group import has_sentinels, require_enough_replicas
+from shardctl.migrate.inexact_writes import COMMANDS as INEXACT_WRITES
 from shardctl.migrate.live import LiveMigration
 from shardctl.migrate.record import Record, has_own_data, node_name
 from shardctl.migrate.report import Report
@@ -95,6 +96,11 @@ from shardctl.migrate.unrecorded import adopt
     help="Do not recreate this search index. Can be repeated.",
 )
 @click.option(
+    "--drop-phonetic",
+    is_flag=True,
+    help="Create search indexes without their PHONETIC options, so that queries find less.",
+)
+@click.option(
     "--alias",
     "aliases",
     metavar="NAME",
@@ -105,6 +111,15 @@ from shardctl.migrate.unrecorded import adopt
     "--skip-unsupported",
     is_flag=True,
     help="Leave out keys of types that shardis does not support, and list them.",
+)
+@click.option(
+    "--trust-command",
+    "trusted",
+    metavar="NAME",
+    multiple=True,
+    type=click.Choice(INEXACT_WRITES, case_sensitive=False),
+    help="Cut over even if clients have run this command, such as VADD, which the source does not "
+    "always replicate exactly. Can be repeated.",
 )
 @click.option(
     "--force",
@@ -128,8 +143,10 @@ def migrate(
     verify_keys: int,
     allow_eviction: bool,
     skipped_indexes: tuple[str, ...],
+    drop_phonetic: bool,
     aliases: tuple[str, ...],
     skip_unsupported: bool,
+    trusted: tuple[str, ...],
     force: bool,
     yes: bool,
     target: Target,
@@ -171,8 +188,9 @@ def migrate(
         Pacer(rate),
         relay_host,
         allow_eviction,
-        SearchOptions(frozenset(skipped_indexes), frozenset(aliases)),
+        SearchOptions(frozenset(skipped_indexes), frozenset(aliases), drop_phonetic),
         skip_unsupported,
+        frozenset(trusted),
     )
     _interrupt_on(signal.SIGTERM, signal.SIGHUP)
     try:
@@ -218,6 +236,7 @@ class Migration:
     may_evict: bool
     search: SearchOptions
     skips_types: bool = False
+    trusted: frozenset[str] = frozenset()
     differences: dict[str, tuple[str, str]] = field(default_factory=dict)
     _replaces_data: bool = False  # --force covers only a target that had data at the check
     _record: Record = field(init=False)  # set by `check`
@@ -265,6 +284,7 @@ class Migration:
                 pacer=self.pacer,
                 search=self.search,
                 skips_types=self.skips_types,
+                trusted=self.trusted,
             )
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
@@ -273,7 +293,7 @@ class Migration:
                 findings += room.findings(
                     sources, target, copied, is_scan=self.is_scan, force=force, is_final=is_final
                 )
-                findings += migrate_settings.findings(self.differences, will_copy=will_copy)
+                findings += migrate_settings.findings(self.differences, target, will_copy=will_copy)
                 findings += module_settings.findings(sources[0])
         self.report.fields["findings"] = [one.as_json() for one in findings]
         if not self.report.quiet:
@@ -290,16 +310,20 @@ class Migration:
         if earlier is not None and earlier.is_from(run_ids):
             record.unfenced = earlier.unfenced
             self._resumes = earlier.mode == record.mode and earlier.has_copy_on(target)
-            record.links = earlier.links if self._resumes else []
+            if self._resumes:
+                record.links, record.calls = earlier.links, earlier.calls
             if self._resumes and {*earlier.nodes.values()} <= {"", *run_ids.values()}:
                 record.cursors, record.copied = earlier.cursors, earlier.copied
 
     def run(self, topology: Topology, verify_keys: int, copy_config: bool | None) -> None:
+        from shardctl.migrate import settings as migrate_settings
+
         if copy_config is None and self.differences and self.report.is_interactive:
             copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
         if not copy_config:
             self.differences = {}
         with Server(self.target) as target:
+            migrate_settings.require_copied(migrate_settings.invalid(self.differences, target))
             if not self._replaces_data and has_own_data(target, _earlier(target, topology)):
                 raise MigrationError(
                     "The target is now a primary with data, perhaps from another run. To replace "
@@ -316,13 +340,14 @@ class Migration:
             ).run()
         else:
             name = f"{self.source}'s cluster" if topology.is_cluster else str(self.source)
-            LiveMigration(name, *common, self.relay_host, verify_keys, *rest).run()
+            LiveMigration(name, *common, self.relay_host, verify_keys, self.trusted, *rest).run()
 
     def _copy_settings(self, names: Container[str] | None = None) -> None:
         """Copy the source's differing settings to the target, and report the result.
 
         Without `names`, copy all that are left. That runs after the sync, so that the new settings
-        cannot affect the target's old data if the sync fails.
+        cannot affect the target's old data if the sync fails. Raises MigrationError if the target
+        refuses one.
         """
         from shardctl.migrate import settings as migrate_settings
 
@@ -336,10 +361,10 @@ class Migration:
             advice = migrate_settings.how_to_keep(copied, target)
         self.report.fields.setdefault("copied_settings", {}).update(copied)
         self.report.fields.setdefault("refused_settings", {}).update(errors)
-        for name, error in errors.items():
-            self.report.say(f"Could not copy {name}: {error}")
         if copied:
             self.report.say(f"Copied {', '.join(copied)}. {advice}")
+        self.differences |= {name: wanted[name] for name in errors}  # a new sync must retry them
+        migrate_settings.require_copied(errors)
 
     def _lacks_tls(self, target: Server) -> bool:
         """Return whether the target lacks the certificate or CA needed to replicate over TLS."""

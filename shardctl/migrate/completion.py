@@ -84,8 +84,15 @@ class Completion:
                 raise MigrationError(refusal)
             time.sleep(POLL_SECONDS)
 
-    def require_memory(self) -> None:
-        if (room := _measured_room(self._target)).free < 0:
+    def require_room(self, *, may_wait: bool = True) -> None:
+        """Raise MigrationError if the target would reject writes for lack of memory."""
+        self.require_memory(may_wait=may_wait)
+        if refusal := self._refusal():
+            raise MigrationError(refusal)
+
+    def require_memory(self, *, may_wait: bool = True) -> None:
+        room = _measured_room(self._target) if may_wait else Room.of(self._target.info("memory"))
+        if room.free < 0:
             raise MigrationError(
                 f"The data that cannot be evicted exceeds the target's {room.limit_name} by "
                 f"{human(-room.free)}, so it may reject writes. Raise that limit"
@@ -119,7 +126,7 @@ class Completion:
         try:
             if not self._has_sentinels:  # stay_primary would undo a demotion by Sentinel
                 stay_primary(self._target)
-            recreate_indexes(source, self._target, self._report, search.skipped_indexes)
+            recreate_indexes(source, self._target, self._report, search)
             copy_aliases(source, self._target, self._report, search)
         finally:
             try:
@@ -129,9 +136,7 @@ class Completion:
                     "The target has restarted or closed the connection, and may have lost keys."
                 ) from None
         self._await_eviction()
-        self.require_memory()
-        if refusal := self._refusal():
-            raise MigrationError(refusal)
+        self.require_room()
         self._report.fields["evicted_keys"] = evictions([self._target]) - self._evictions
         if self._has_restarted():
             raise MigrationError("A shard of the target has restarted, and may have lost keys.")

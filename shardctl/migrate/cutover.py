@@ -4,13 +4,16 @@
 2. Fence the source: set min-replicas-to-write so high that it rejects every write. The pause is
    not enough, because it may time out. In a cluster, fence the replicas too, in case of a failover.
 3. Read the source's replication offset, and wait for the target to reach it.
-4. Promote the target, and end the pause. The source stays fenced.
+4. Check once more that the target can take over, now that it has all the data.
+5. Promote the target, and end the pause. The source stays fenced.
+
+If the migration fails after that, `roll_back` moves the fence from the source to the target.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
@@ -26,6 +29,8 @@ MIN_REPLICAS: Final = "min-replicas-to-write"
 MAX_LAG: Final = "min-replicas-max-lag"
 FENCE: Final = {MAX_LAG: "10", MIN_REPLICAS: "1000000"}
 """Settings that make writes fail with NOREPLICAS. Unlike REPLICAOF, they leave the data alone."""
+OWN_WRITES: Final = frozenset({"FT._DROPINDEXIFX", "FT.ALIASUPDATE", "FT.CREATE", "FT.SYNUPDATE"})
+"""What shardctl itself sends to the promoted target."""
 
 
 class FenceError(MigrationError):
@@ -38,6 +43,16 @@ class Cutover:
     offset: int
     paused_ms: int
     undo: str  # the command that lets the source take writes again
+
+
+@dataclass(frozen=True, slots=True)
+class WayBack:
+    """What `roll_back` must know of the servers before the promotion."""
+
+    settings: dict[Target, dict[str, str]]  # of the source's nodes
+    undo: str
+    run_id: str  # of the target
+    calls: dict[str, int]
 
 
 def unfenced(node: Server, record: Record | None) -> dict[str, str]:
@@ -63,14 +78,16 @@ def cut_over(
     busy: Sequence[BusyKeys],
     left_out: LeftOut,
     record: Record,
-) -> Cutover:
+    last_check: Callable[[], None],
+) -> tuple[Cutover, WayBack]:
     """Make the source reject writes, wait for the target to catch up, and promote the target.
 
     If a step before the promotion fails, the source accepts writes again.
 
     `sources` are the source's primaries, and `standbys` are its other cluster nodes. `busy` has the
     keys to compare once more, as returned by `Verifier.sample`. Keys that the migration skipped as
-    unsupported are added to `left_out`.
+    unsupported are added to `left_out`. `last_check` raises MigrationError to prevent the
+    promotion. Clients wait while it runs.
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     found = {node.address: node.settings(*FENCE) for node in nodes}  # a failure restores these
@@ -90,6 +107,8 @@ def cut_over(
                 lag = before[node.address][MAX_LAG]
                 node.configure(FENCE if lag == "0" else FENCE | {MAX_LAG: lag})
             offset = link.finish(sources, target)
+            last_check()
+            way_back = WayBack(found, undo, target.info("server")["run_id"], target.calls())
         except BaseException:
             _lift_fence(found, undo)
             raise
@@ -106,7 +125,53 @@ def cut_over(
     # An error is harmless: the target stops expecting it after repl-backlog-ttl anyway.
     with suppress(*CLIENT_ERRORS):
         target.call("SHARDIS", "FORGET-REPLICAS")
-    return Cutover(keys, offset, paused_ms, undo)
+    return Cutover(keys, offset, paused_ms, undo), way_back
+
+
+def roll_back(address: Target, way_back: WayBack) -> str:
+    """Make the promoted target reject writes, and the source accept them. Say what now holds.
+
+    That is safe only if no client has written to the target. Otherwise that stays the primary,
+    and FenceError is raised.
+    """
+    stays = (
+        "The target remains the primary, and the source rejects writes. To go back and lose the "
+        f"target's writes, run {way_back.undo} on each node of the source, and migrate again with "
+        "--force."
+    )
+    if any(one[MIN_REPLICAS] == FENCE[MIN_REPLICAS] for one in way_back.settings.values()):
+        raise FenceError(f"An earlier cutover had already fenced the source. {stays}")
+    try:
+        with Server(address) as target:  # the old connection may be in the middle of a reply
+            own = target.settings(*FENCE)
+            # The first look spares the clients of a target in use the fence's errors.
+            if is_unused := _is_unused(target, way_back):
+                target.configure(FENCE)
+                if not (is_unused := _is_unused(target, way_back)):
+                    target.configure(own)
+    except CLIENT_ERRORS as error:
+        raise FenceError(
+            f"The target does not say if it has taken writes: {error}. {stays}"
+        ) from None
+    if not is_unused:
+        raise FenceError(f"Clients may have written to the target. {stays}")
+    _lift_fence(way_back.settings, way_back.undo)
+    return (
+        "The cutover was undone: the source has all the data and takes writes again, and the "
+        f"target rejects them. To try again, run {undo_command(own)} on the target, and migrate "
+        "with --force."
+    )
+
+
+def _is_unused(target: Server, way_back: WayBack) -> bool:
+    writes = {name.upper() for name in target.write_commands()} - OWN_WRITES
+    calls = target.calls()
+    return (
+        bool(writes)
+        and all(calls.get(name) == way_back.calls.get(name) for name in writes)
+        and all(calls.get(name, 0) >= count for name, count in way_back.calls.items())  # no reset
+        and target.info("server")["run_id"] == way_back.run_id
+    )
 
 
 @contextmanager

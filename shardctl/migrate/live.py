@@ -11,12 +11,12 @@ from typing import Final
 from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
-from shardctl.migrate import group, role
+from shardctl.migrate import group, inexact_writes, role
 from shardctl.migrate.completion import Completion, announce_eviction, await_sync_buffers
-from shardctl.migrate.cutover import FenceError, cut_over
+from shardctl.migrate.cutover import FenceError, cut_over, roll_back
 from shardctl.migrate.record import Record, has_own_data
 from shardctl.migrate.report import Report
-from shardctl.migrate.search import SearchOptions
+from shardctl.migrate.search import SearchOptions, require_recreatable
 from shardctl.migrate.servers import (
     MigrationError,
     Progress,
@@ -57,6 +57,7 @@ class LiveMigration:
     record: Record
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
+    trusted: frozenset[str]  # inexact writes that do not prevent the cutover
     skips_types: bool
     _run_ids: dict[Target, str]  # the source's, as first seen
     # The original LINK_SETTINGS of a target that cannot keep a record.
@@ -81,6 +82,8 @@ class LiveMigration:
 
         for attempt in range(1, SYNCS_MAX + 1):
             try:
+                with connected(self.topology.primaries) as sources:
+                    self.record.calls = inexact_writes.count_calls(sources)
                 with open_relay(
                     self.topology, self.relay_host, skips_types=self.skips_types
                 ) as relay:
@@ -104,6 +107,8 @@ class LiveMigration:
 
     def _sync_directly(self) -> Link:
         with self._servers() as ((source,), target), self.report.progress_bar() as progress:
+            if target.replication().link is None:  # otherwise an earlier sync continues
+                self.record.calls = inexact_writes.count_calls([source])
             self._sync(source, target, progress)
         return Link()
 
@@ -136,6 +141,7 @@ class LiveMigration:
 
     def _verify(self, link: Link) -> list[BusyKeys]:
         with self._servers() as (sources, target), self.report.progress_bar() as progress:
+            inexact_writes.require_none_since(sources, self.record.calls, self.trusted)
             limit = -(-self.verify_keys // len(sources))
             verifier = Verifier(sources, target, link)
             compared, busy = verifier.sample(limit, progress)
@@ -163,9 +169,18 @@ class LiveMigration:
             raise SourceChanged("The source cluster failed over or was resharded.")
         where = " on each node" if topology.is_cluster else ""
         with self._servers() as (sources, target), connected(topology.standbys) as standbys:
-            completion = Completion(target, self.report)
-            done = cut_over(
-                sources, standbys, target, link, busy, left_out := LeftOut(), self.record
+            completion, left_out = Completion(target, self.report), LeftOut()
+
+            def last_check() -> None:
+                inexact_writes.require_none_since(sources, self.record.calls, self.trusted)
+                try:
+                    completion.require_room(may_wait=False)
+                except MigrationError as error:
+                    raise MigrationError(f"{error}\n{STOPPED}") from None
+
+            require_recreatable(sources[0], target, self.search)
+            done, way_back = cut_over(
+                sources, standbys, target, link, busy, left_out, self.record, last_check
             )
             self.report.left_out(left_out)
             self.report.fields |= asdict(done)
@@ -179,11 +194,14 @@ class LiveMigration:
                 self.record.phase = "done"
                 self.record.claim(target)
             except (MigrationError, *CLIENT_ERRORS, KeyboardInterrupt) as error:
+                try:
+                    outcome = roll_back(self.target, way_back)
+                    self.report.fields["stage"] = "compared"
+                except FenceError as obstacle:
+                    outcome = str(obstacle)
                 raise FenceError(
                     f"{str(error) or 'Interrupted.'}\nThe target was promoted, but the migration "
-                    f"is incomplete. {self.name} has all the data and rejects writes. Unless "
-                    f"clients have already written to the target, run {done.undo}{where} there, "
-                    "and migrate again with --force."
+                    f"is incomplete. {outcome}"
                 ) from None
         if evicted := self.report.fields["evicted_keys"]:
             self.report.say(f"The target has evicted {number(evicted)} keys, for lack of memory.")

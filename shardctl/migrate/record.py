@@ -32,6 +32,7 @@ class Record:
     # SCAN cursors by "node/database"; "0" is finished. The final comparison does not rely on them.
     cursors: dict[str, str] = field(default_factory=dict)
     copied: int = 0
+    calls: dict[str, dict[str, int]] = field(default_factory=dict)  # see inexact_writes.Calls
     owner: str = field(default_factory=lambda: uuid.uuid4().hex)
 
     @classmethod

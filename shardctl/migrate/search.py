@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -35,12 +36,17 @@ VECTOR_ATTRIBUTES: Final = {
 }  # FT.INFO name -> FT.CREATE name; the other attributes differ only in case
 READABLE_VERSION_MIN: Final = 20200  # of RediSearch. valkey-search has lower numbers.
 VECTOR_FLAGS: Final = ("INDEXMISSING",)
+PHONETIC: Final = "PHONETIC"
+SOUND_PROBE: Final = "abracadabra"
+SOUND: Final = re.compile(r"<[A-Z]+\(expanded\)")
+"""How FT.EXPLAIN shows a term's phonetic code."""
 
 
 @dataclass(frozen=True, slots=True)
 class SearchOptions:
     skipped_indexes: frozenset[str]
     aliases: frozenset[str]  # from --alias, for a source that cannot list its aliases
+    drops_phonetic: bool = False
     is_replicated: bool = False  # replication copies the index definitions and aliases
 
 
@@ -56,10 +62,10 @@ def has_readable_indexes(source: Server) -> bool:
     )
 
 
-def create_command(reply: list[Any]) -> list[str]:
+def create_command(reply: list[Any], *, has_phonetic: bool = False) -> list[str]:
     """Build the FT.CREATE command that recreates an index from its RESP2 FT.INFO reply.
 
-    Raises LookupError if the reply has an unknown layout.
+    `has_phonetic` gives every TEXT field that option. Raises LookupError for an unknown layout.
     """
     info = pairs(reply)
     definition = pairs(info["index_definition"])
@@ -76,6 +82,7 @@ def create_command(reply: list[Any]) -> list[str]:
     words.append("SCHEMA")
     for attribute in info["attributes"]:
         words += field_arguments(attribute)
+        words += [PHONETIC, "dm:en"] * (has_phonetic and pairs(attribute[:6])["type"] == "TEXT")
     return [*map(str, words)]
 
 
@@ -93,7 +100,14 @@ def field_arguments(attribute: list[Any]) -> list[Any]:
     return [head["identifier"], "AS", head["attribute"], head["type"], *options]
 
 
-def definitions(source: Client) -> Iterator[tuple[str, list[str] | None]]:
+def _has_phonetic(source: Client, index: str) -> bool:
+    """FT.INFO omits that option, but it shows in a query's plan."""
+    return bool(SOUND.search(str(source.optional("FT.EXPLAIN", index, SOUND_PROBE))))
+
+
+def definitions(
+    source: Client, *, drops_phonetic: bool = False
+) -> Iterator[tuple[str, list[str] | None]]:
     """Yield (name, FT.CREATE command) for each search index of the source.
 
     The command is None if FT.INFO is refused or has an unknown layout. One node is enough for a
@@ -101,7 +115,9 @@ def definitions(source: Client) -> Iterator[tuple[str, list[str] | None]]:
     """
     for name in sorted(source.optional("FT._LIST") or ()):
         try:
-            yield name, create_command(source.optional("FT.INFO", name) or [])
+            reply = source.optional("FT.INFO", name) or []
+            has_phonetic = not drops_phonetic and _has_phonetic(source, name)
+            yield name, create_command(reply, has_phonetic=has_phonetic)
         except LookupError, TypeError:
             yield name, None
 
@@ -124,25 +140,41 @@ def problem_with(command: list[str] | None) -> str:
     return ""
 
 
+def _wanted(source: Server, options: SearchOptions) -> dict[str, list[str] | None]:
+    found = definitions(source, drops_phonetic=options.drops_phonetic)
+    return {name: command for name, command in found if name not in options.skipped_indexes}
+
+
+def _cannot_recreate(name: str, problem: str) -> tuple[str, str]:
+    return (
+        f"The search index '{name}' cannot be recreated: {problem}.",
+        f"Pass --skip-index {name} to copy only its keys, and create an index afterwards."
+        + " Or pass --drop-phonetic, so that queries find less." * (PHONETIC in problem),
+    )
+
+
 def findings(source: Server, options: SearchOptions) -> Iterator[Finding]:
-    skipped = options.skipped_indexes
     if source.refusal("FT._LIST").startswith("NOPERM"):
         yield risk(
             "The source does not allow FT._LIST, so search indexes may be missing.",
             "If you use search, allow FT._LIST and FT.INFO.",
         )
-    wanted = {name: command for name, command in definitions(source) if name not in skipped}
+    wanted = _wanted(source, options)
     if wanted and not options.is_replicated:
         yield risk(
-            "FT.INFO does not show TEMPORARY, PHONETIC, EF_RUNTIME or EPSILON, so search indexes "
+            "FT.INFO does not show TEMPORARY, EF_RUNTIME or EPSILON, so search indexes "
             "are copied without them. A temporary index and its documents become permanent.",
             "If an index has one of these, pass --skip-index NAME and create it afterwards.",
         )
     for name, command in wanted.items():
         if problem := problem_with(command):
+            yield wrong(*_cannot_recreate(name, problem))
+        elif not (options.drops_phonetic or options.is_replicated) and source.refusal(
+            "FT.EXPLAIN", name, SOUND_PROBE
+        ).startswith("NOPERM"):
             yield wrong(
-                f"The search index '{name}' cannot be recreated: {problem}.",
-                f"Pass --skip-index {name} to copy only its keys, and create an index afterwards.",
+                f"The source does not allow FT.EXPLAIN, so '{name}' may lose PHONETIC options.",
+                "Allow it, or pass --drop-phonetic.",
             )
         elif source.refusal("FT.SYNDUMP", name).startswith("NOPERM"):
             yield risk(
@@ -151,17 +183,32 @@ def findings(source: Server, options: SearchOptions) -> Iterator[Finding]:
             )
 
 
+def require_recreatable(source: Server, target: Server, options: SearchOptions) -> None:
+    """Raise MigrationError for an index that the sync missed, and that cannot be recreated.
+
+    Unlike `findings`, this sees new indexes, and why the target has skipped one.
+    """
+    reasons = dict(parse_skipped_indexes(target.info("search")))
+    existing = target.optional("FT._LIST") or ()
+    for name, command in _wanted(source, options).items():
+        problem = "" if name in existing else problem_with(command)
+        if PHONETIC in reasons.get(name, "") and not options.drops_phonetic:
+            problem = reasons[name]
+        if problem:
+            raise MigrationError(" Nothing was cut over.\n".join(_cannot_recreate(name, problem)))
+
+
 def recreate_indexes(
-    source: Server, target: Server, report: Report, skipped: frozenset[str]
+    source: Server, target: Server, report: Report, options: SearchOptions
 ) -> None:
     """Create the source's search indexes that the target lacks, and wait until all are built.
 
-    Synonyms are copied too. The indexes named in `skipped` are not created, and are dropped if the
-    target has them. Raises MigrationError if an index cannot be built.
+    Synonyms are copied too. The indexes that `options` skips are not created, and are dropped if
+    the target has them. Raises MigrationError if an index cannot be built.
     """
-    wanted = {name: command for name, command in definitions(source) if name not in skipped}
+    wanted = _wanted(source, options)
     target.select(0)
-    target.pipeline([("FT._DROPINDEXIFX", name) for name in skipped])
+    target.pipeline([("FT._DROPINDEXIFX", name) for name in options.skipped_indexes])
     if not wanted:
         return
     for name, reason in parse_skipped_indexes(target.info("search")):

@@ -21,7 +21,7 @@ from shardctl.common.client import (
 )
 from shardctl.common.node_address import require_identity
 from shardctl.common.replication import Replication, replication_from
-from shardctl.common.status import parse_info, parse_keyspace
+from shardctl.common.status import parse_commands, parse_info, parse_keyspace
 
 SCAN_COUNT: Final = 200
 PROBED_DATABASES_MAX: Final = 1 << 14
@@ -169,6 +169,12 @@ class Server(Client):
 
     def command_names(self) -> set[str]:
         return {entry[0].lower() for entry in self.call("COMMAND")}
+
+    def calls(self) -> dict[str, int]:
+        """Return how often each command has succeeded, by its name in upper case."""
+        stats = parse_commands(self.optional_info("commandstats")).items()
+        counts = ((name, one.get("calls", 0) - one.get("failed_calls", 0)) for name, one in stats)
+        return {name.upper(): calls for name, calls in counts if calls}
 
     def write_commands(self) -> list[str]:
         """Return the commands and subcommands that write, or [] if COMMAND is refused."""

@@ -9,14 +9,19 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from shardctl.diagnosis.checks.model import Finding, risk
+from protocol.settings.words import bytes_of
+from router.config import Config, SetError
+from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.migrate import module_settings
 from shardctl.migrate.group import has_sentinels
-from shardctl.migrate.servers import Server
+from shardctl.migrate.servers import MigrationError, Server
 
 COMPRESSION: Final = "compress-strings"
 EVENTS: Final = "notify-keyspace-events"
 NAMES: Final = ("appendonly", "maxmemory", "maxmemory-policy", EVENTS)
+WITHOUT_COPY: Final = (
+    "Change it on the source, or configure the target yourself and pass --no-copy-config."
+)
 
 Differences = dict[str, tuple[str, str]]
 """The source's and the target's value of each setting that differs."""
@@ -58,14 +63,38 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
     return found
 
 
-def findings(found: Differences, *, will_copy: bool) -> Iterator[Finding]:
+def invalid(found: Differences, target: Server) -> dict[str, str]:
+    """Return {directive: error} for the source's values that shardis lacks. Nothing is changed."""
+    config, errors = (
+        Config(values={"databases": int(target.settings("databases")["databases"])}),
+        {},
+    )
+    for name, (theirs, _) in found.items():
+        try:
+            config.prepare([(name.encode(), bytes_of(theirs))])
+        except SetError as error:
+            errors[name] = str(error)
+    return errors
+
+
+def findings(found: Differences, target: Server, *, will_copy: bool) -> Iterator[Finding]:
+    errors = invalid(found, target)
     for name, (theirs, ours) in found.items():
-        yield risk(
-            f"{name} is '{theirs}' on the source, but '{ours}' on the target.",
-            "The target will get the source's value."
-            if will_copy
-            else "Use --copy-config to give the target the source's value.",
-        )
+        problem = f"{name} is '{theirs}' on the source, but '{ours}' on the target."
+        if name in errors:
+            grade = wrong if will_copy else risk
+            yield grade(f"{problem} It cannot be copied: {errors[name]}", WITHOUT_COPY)
+        elif will_copy:
+            yield risk(problem, "The target will get the source's value.")
+        else:
+            yield risk(problem, "Use --copy-config to give the target the source's value.")
+
+
+def require_copied(errors: Mapping[str, str]) -> None:
+    """Raise MigrationError if there are `errors` from `invalid` or `copy`."""
+    if errors:
+        lines = "".join(f"Could not copy {name}: {error}\n" for name, error in errors.items())
+        raise MigrationError(f"{lines}Nothing was cut over. {WITHOUT_COPY}")
 
 
 def copy(found: Differences, target: Server) -> dict[str, str]:

@@ -198,6 +198,9 @@ def source():
     server.kill()
 
 
+TRUST = "--trust-command=VADD"
+
+
 def write(server, rng, names):
     with server.client() as client:
         for command in writes(rng, names):
@@ -220,7 +223,7 @@ def test_replication_in_both_directions_and_migration(source):
         assert "does not replicate a VADD" in migrations.migrate(source, ours, "--check")
         migrations.migrate(source, ours, "--json")
         write(source, rng, range(300, 320))  # each server builds its own graph links
-        migrations.migrate(source, ours, "--yes")
+        migrations.migrate(source, ours, "--yes", TRUST)
         assert state_of(ours) == state_of(source)
 
 
@@ -237,11 +240,11 @@ def test_migrate_notices_an_update_that_redis_did_not_replicate(source, monkeypa
         assert int(ask(client, "MEMORY", "USAGE", "k")) > 1 << 20
         migrations.migrate(source, ours, "--json")
         add(client, 9)
-        assert "element '9' of key 'k'" in migrations.migrate(source, ours, "--yes", code=1)
+        assert "element '9' of key 'k'" in migrations.migrate(source, ours, "--yes", TRUST, code=1)
         ask(client, "VREM", "k", 9)
         add(client, 9)
         add(client, "new", "SETATTR", "")
-        migrations.migrate(source, ours, "--yes")
+        migrations.migrate(source, ours, "--yes", TRUST)
 
 
 @pytest.mark.parametrize(("update", "code"), [("1.0000002", 0), ("1.01", 1)])
@@ -253,7 +256,7 @@ def test_migrate_allows_a_small_set_only_a_rounding_error(source, update, code):
         ask(client, "VADD", "k", "VALUES", 3, update, -2, 3, "a", "NOQUANT")
         stored = ("VEMB", "k", "a", "RAW")
         assert replicas.call(ours, *stored) != replicas.call(source, *stored)
-        migrations.migrate(source, ours, "--yes", code=code)
+        migrations.migrate(source, ours, "--yes", TRUST, code=code)
 
 
 @pytest.mark.parametrize("dimension", [2, 40_000])

@@ -55,7 +55,7 @@ def shared():
 @pytest.fixture
 def target(shared):
     yield shared
-    for line in ("REPLICAOF NO ONE", "CONFIG SET maxmemory 0", "FLUSHALL"):
+    for line in ("REPLICAOF NO ONE", "CONFIG SET maxmemory 0 min-replicas-to-write 0", "FLUSHALL"):
         run(shared, line)
 
 
@@ -382,7 +382,7 @@ def test_aliases_answer_searches_when_it_is_done(target, can_list):
 def test_no_index_is_dropped_without_consent(source, target, monkeypatch):
     run(target, "FT.CREATE mine SCHEMA n NUMERIC")
     assert "search indexes: mine" in migrate(source, target, "--yes", code=1)
-    monkeypatch.setattr(migrate_search, "definitions", lambda _: [("odd", None)])
+    monkeypatch.setattr(migrate_search, "definitions", lambda _, **__: [("odd", None)])
     assert "--skip-index odd" in migrate(source, target, "--yes", "--force", code=1)
     assert "Done." in migrate(source, target, "--yes", "--force", "--skip-index=odd")
 

@@ -2,24 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
 
-from shardctl.migrate import sync
-from shardctl.migrate.checks import _json_dialect, _series_increments
+from shardctl.migrate import inexact_writes, sync
+from shardctl.migrate.servers import MigrationError
 from shardctl.migrate.surprises import is_higher
-
-
-@pytest.mark.parametrize(
-    ("name", "version", "is_risky"),
-    [("json", 10002, True), ("ReJSON", 20808, False), ("ReJSON", 80200, False), ("bf", 1, False)],
-)
-def test_replicating_another_json_dialect_is_a_risk(name, version, is_risky):
-    source = Mock(optional=lambda *_: [["name", name, "ver", version, "path", "", "args", []]])
-    found = list(_json_dialect(Mock(sources=[source], is_scan=False)))
-    assert [finding.is_wrong for finding in found] == [False] * is_risky
-    assert not list(_json_dialect(Mock(sources=[source], is_scan=True)))
 
 
 @pytest.mark.parametrize(
@@ -41,20 +31,34 @@ def test_zero_is_the_highest_limit(theirs, ours, expected):
 
 
 @pytest.mark.parametrize(
-    ("command", "server", "is_risky"),
+    ("command", "server", "module", "is_risky"),
     [
-        ("TS.INCRBY", "redis", True),
-        ("ts.decrby", "redis", True),
-        ("ts.add", "redis", False),
-        ("ts.incrby", "shardis", False),
+        ("TS.INCRBY", "redis", "timeseries", True),
+        ("TS.DECRBY", "redis", "timeseries", True),
+        ("TS.ADD", "redis", "timeseries", False),
+        ("TS.INCRBY", "shardis", "timeseries", False),
+        ("JSON.DEL", "valkey", "json", True),
+        ("JSON.GET", "valkey", "json", False),
+        ("JSON.DEL", "redis", "ReJSON", False),
     ],
 )
-def test_increments_of_a_series_on_redis_are_a_risk(command, server, is_risky):
+def test_a_write_that_replays_differently_is_a_risk_and_then_an_error(
+    command, server, module, is_risky
+):
     source = Mock(
-        optional_info=lambda _: {f"cmdstat_{command}": ""}, info=lambda _: {f"{server}_version": ""}
+        calls=lambda: {command: 1},
+        info=lambda _: {f"{server}_version": ""},
+        optional_info=lambda _: {},
+        optional=lambda *_: [["name", module, "ver", 1]],
     )
-    assert len(list(_series_increments(Mock(sources=[source], is_scan=False)))) == is_risky
-    assert not list(_series_increments(Mock(sources=[source], is_scan=True)))
+    assert [one.is_wrong for one in inexact_writes.findings([source], ())] == [False] * is_risky
+    assert not list(inexact_writes.findings([source], {command}))
+    before = inexact_writes.count_calls([source])
+    inexact_writes.require_none_since([source], before, ())
+    source.calls = lambda: {command: 2}
+    inexact_writes.require_none_since([source], before, {command})
+    with pytest.raises(MigrationError, match=command) if is_risky else nullcontext():
+        inexact_writes.require_none_since([source], before, ())
 
 
 def test_the_sync_lasts_until_the_target_has_built_its_indexes(monkeypatch):
