@@ -12,6 +12,7 @@ from protocol.version import has_narrow_listpacks
 RDB_70: Final = 10
 RDB_72: Final = 11
 RDB_74: Final = 12
+RDB_88: Final = 14
 RDB_VALKEY: Final = 80
 REDIS_WITH_MODULES: Final = 8
 REDIS_WITH_NAN: Final = (8, 6)
@@ -41,8 +42,16 @@ class Format:
         return self.version >= RDB_74
 
     @property
+    def label(self) -> int:
+        """The RDB version that a converted file declares.
+
+        From 8.8.5 and 8.10.4 on, Redis accepts narrow listpacks only in the versions that had them.
+        """
+        return RDB_88 if self.has_narrow_packs and not self.is_valkey else self.version
+
+    @property
     def signature(self) -> bytes:
-        return (b"VALKEY%03d" if self.version == RDB_VALKEY else b"REDIS%04d") % self.version
+        return (b"VALKEY%03d" if self.version == RDB_VALKEY else b"REDIS%04d") % self.label
 
 
 def parse_format(text: str) -> Format:

@@ -153,7 +153,7 @@ def _write(
         converter.convert(files)
     dropped = converter.dropped_ttls
     warning = f"{dropped} hash fields lost their TTL and will never expire." if dropped else ""
-    return Export(path.stat().st_size, wanted.version, dropped, warning)
+    return Export(path.stat().st_size, wanted.label, dropped, warning)
 
 
 def _has_other_form(files: Sequence[BinaryIO], *, narrow: bool) -> bool:

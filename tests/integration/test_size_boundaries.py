@@ -80,6 +80,8 @@ def test_every_size_arrives_by_full_sync_and_returns_by_export(release):
         file = str(theirs.directory / "back.rdb")
         assert "--for redis-8.8" in shardctl(ours, "export", file).output
         shardctl(ours, "export", file, "--for", FORMATS[release])
+        if release == "redis8":  # from 8.8.5 on, an older RDB version must have the wide form
+            assert (theirs.directory / "back.rdb").read_bytes().startswith(b"REDIS0014")
         (theirs.directory / "back.rdb").rename(theirs.directory / "dump.rdb")
         assert run(theirs, "FLUSHDB") == run(theirs, "DEBUG RELOAD NOSAVE") == b"OK"
         assert contents(theirs, reads) == expected
