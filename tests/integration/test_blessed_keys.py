@@ -12,7 +12,7 @@ from shards.keyspace.keyspace import Keyspace
 from tests.integration.test_replica import ScriptedPrimary, stop_reason
 from tests.support.backups import run
 from tests.support.durable import LOGGED, ours, started
-from tests.support.newest_rdb import EXPIRY, NO_EVICT, file, payload, string
+from tests.support.newest_rdb import EXPIRY, NO_EVICT, RECORDED, file, payload, string
 from tests.support.patience import until
 from tests.support.replicas import call
 from tests.support.resp_client import encode
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.extended, pytest.mark.safety]
 OK = b"+OK\r\n"
 ALL_KEYS = "--maxmemory-policy", "allkeys-lru"
 DROP = "--drop-bless-flags", "yes"
-BLESSED = file(16, b"\xfa\x09redis-ver\x068.12.0", NO_EVICT + string(b"k"), EXPIRY + string(b"t"))
+BLESSED = (RECORDED / "blessed.rdb").read_bytes()  # k is blessed, and t has a TTL
 PAYLOAD = payload(16, 0, b"\1v", NO_EVICT)
 
 

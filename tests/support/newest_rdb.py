@@ -1,15 +1,23 @@
-"""Builds RDB data of Redis 8.10, Redis 8.12 and Valkey 9.2 from the descriptions of those formats.
+"""Provides RDB data of Redis 8.10, Redis 8.12 and Valkey 9.2, which the tests cannot run.
 
-No server that writes them is available to the tests.
+The files in RECORDED were written by Redis 8.12.2 and Valkey 9.2.2. The functions here build
+variations of them, such as other versions, other combinations and damaged records.
 """
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
 from random import Random
 from struct import pack
 
 from tests.support.rdb_writer import END_MS, Writer, sealed
 
+RECORDED = Path(__file__).parents[1] / "data" / "newest"
+DUMPS = {
+    name: bytes.fromhex(text)
+    for name, text in json.loads((RECORDED / "dumps.json").read_text()).items()
+}
 WRITER = Writer(Random(0))
 NO_EVICT = b"\xf1"
 EXPIRY = b"\xfc" + pack("<q", END_MS)
@@ -34,17 +42,16 @@ def templated(number, values=VALUES, fields=FIELDS, writer=WRITER):
     ]
 
 
+def _unsupported(name, what=""):
+    return DUMPS[name][-10], DUMPS[name][0], DUMPS[name][1:-10], what or name
+
+
 UNSUPPORTED = [
-    (17, 33, b"\x10" + WRITER.string(bytes(30)), "a Roaring bitmap"),
-    (
-        17,
-        34,
-        pack("<q", END_MS) + WRITER.string(WRITER.listpack([b"m", b"%d" % END_MS])),
-        "a set with member TTLs",
-    ),
-    (17, 35, pack("<q", END_MS) + b"\2" + b"\1\1a" + b"\0\1b", "a set with member TTLs"),
-    (17, 36, WRITER.length(END_MS), "a GCRA rate limiter"),
-    (81, 23, b"\2" + b"\1p\1\1f\1v" + b"\1q\2\1f\1v\1g\1w", "a path hash"),
+    _unsupported("a Roaring bitmap"),
+    _unsupported("a small set with member TTLs", "a set with member TTLs"),
+    _unsupported("a large set with member TTLs", "a set with member TTLs"),
+    (17, 36, WRITER.length(END_MS), "a GCRA rate limiter"),  # Redis 8.12.2 has no such command
+    _unsupported("a path hash"),
 ]
 """(RDB version, type, value, description)"""
 

@@ -17,10 +17,12 @@ from shards.execution.batch.replay import Replay
 from tests.property.test_dump_corruption import damaged
 from tests.support.datasets import ask
 from tests.support.newest_rdb import (
+    DUMPS,
     EXPIRY,
     FIELDS,
     HASH,
     NO_EVICT,
+    RECORDED,
     UNSUPPORTED,
     VALUES,
     file,
@@ -69,9 +71,10 @@ def filtered(data):
     return types, reports, output.getvalue()
 
 
-@pytest.mark.parametrize("version", [15, 16, 17])
+@pytest.mark.parametrize("version", ["recorded", 15, 16, 17])
 def test_templated_hashes_load_as_ordinary_ones(version):
-    shard = load(data := hashes(version, 24))
+    recorded = (RECORDED / "templates.rdb").read_bytes()
+    shard = load(data := recorded if version == "recorded" else hashes(version, 24))
     for n in range(24):
         assert fields_of(shard, f"h{n}") == HASH
         assert int(ask(shard, "PEXPIRETIME", f"h{n}")) == (END_MS if n % 2 else -1)
@@ -115,6 +118,24 @@ def test_payloads_carry_their_own_template(prefix):
         reply = shard.call("RESTORE", "h", 0, payload(16, kind, value, prefix), "REPLACE")
         assert reply == (b"-ERR Bad data format\r\n" if kind in (30, 32) else b"+OK\r\n")
         assert fields_of(shard, "h") == HASH
+
+
+@pytest.mark.parametrize("name", ["templated hash", "compact templated hash"])
+def test_a_recorded_payload_with_a_template_is_restored(name):
+    assert (shard := Shard()).call("RESTORE", "h", 0, DUMPS[name]) == b"+OK\r\n"
+    assert fields_of(shard, "h") == HASH
+
+
+@pytest.mark.parametrize(
+    ("server", "keys"), [("redis", ["bitmap", "large", "small"]), ("valkey", ["paths"])]
+)
+def test_the_unsupported_keys_of_a_recorded_file_are_named_or_left_out(server, keys):
+    data = (RECORDED / f"unsupported-{server}.rdb").read_bytes()
+    with pytest.raises(RdbError, match=f"Key '({'|'.join(keys)})' holds"):
+        load(data)
+    _, reports, copy = filtered(data)
+    assert sorted(key for _, key, _ in reports) == keys
+    assert digest(load(copy)) == digest(load(file(11, string(b"a"), string(b"b"))))
 
 
 def test_a_replicated_himport_has_no_checksum():
@@ -168,7 +189,7 @@ def test_a_number_means_nothing_before_its_version(version, byte):
 @pytest.mark.parametrize(
     ("data", "advice"),
     [
-        (b"VCS\1\1\0\1\x04\x22\x4d\x18", "rdbcompression yes"),
+        ((RECORDED / "compressed-valkey.rdb").read_bytes(), "rdbcompression yes"),
         (file(81, b"\xf2" + encode("DEL", "k")), "forkless sync"),
     ],
 )
