@@ -1,4 +1,4 @@
-"""Lists the commands and ACL categories of Redis 8 and Valkey 9 that this server lacks.
+"""Lists the commands and ACL categories of Redis 8.12 and Valkey 9.2 that this server lacks.
 
 Knowing these names lets the server accept ACL rules and rename-command lines that mention them. It
 also lets error messages name the unsupported data type. All names are in lower case.
@@ -37,7 +37,18 @@ TYPES_BY_COMMAND: Final = {
 SEARCH_COMMANDS: Final = ("dictadd", "dictdel", "dictdump", "spellcheck")
 COMMANDS: Final = frozenset(
     {
-        *ARRAY_COMMANDS,
+        *TYPES_BY_COMMAND,
+        *("sexpiretime", "spexpiretime", "spttl", "sttl"),
+        *("phget", "phgetall", "phmget", "phpathcount", "phpathdel", "phpathexists"),
+        *("phpathscan", "phprefixes", "phscan"),
+        *(f"acl|{name}" for name in ("delrole", "digest", "getrole", "roles", "setrole")),
+        *("backup", "backup|abort", "backup|cleanup", "backup|help", "backup|list"),
+        *("backup|seal", "backup|start", "backup|status"),
+        *("bless", "bless|clear", "bless|get", "bless|scan", "bless|set"),
+        *("bitrangeintarray", "blmovem", "bzmove", "lmovem", "sdiffcard", "sunioncard"),
+        *("zmove", "zmovemember", "himport", "himport|discard", "himport|discardall"),
+        *("himport|prepare", "himport|set"),
+        *("config|info", "ts.nrange", "ts.nrevrange", "ts.read"),
         *("client|import-source", "clusterscan", "trimslots"),
         *("cluster|flushslot", "cluster|migration", "cluster|syncslots"),
         "commandlog",
@@ -47,7 +58,7 @@ COMMANDS: Final = frozenset(
         *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
     }
 )
-CATEGORIES: Final = frozenset({"array"})
+CATEGORIES: Final = frozenset({"array", "pathhash"})
 
 
 def data_type(command: str) -> str | None:

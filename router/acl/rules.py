@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from protocol.introspection.admin_aliases import FORMER_COMMANDS
 from protocol.settings.words import bytes_of, quote_word, split_words, text_of
 from router.acl.catalog import Catalog, Entry
+from router.config.newer import NO_ROLES
 
 if TYPE_CHECKING:
     from sessions.acl.permissions import CompiledSelector
@@ -350,6 +351,10 @@ class Rules:
                 user.passwords.clear()
             case b"clearselectors":
                 del user.selectors[1:]
+            case b"resetroles":
+                pass  # no user has any
+            case lowered if lowered.startswith(b"role="):
+                raise RuleError(NO_ROLES.encode())
             case b"reset":
                 fresh = self.new_user(user.name)
                 for name in User.__slots__:

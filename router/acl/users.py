@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 from collections.abc import Iterable, Sequence
 from functools import cached_property
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgpack
@@ -30,7 +30,14 @@ from router.acl.rules import (
     joined_selectors,
 )
 from router.common.log import logger
-from router.config.reader import normalized
+from router.config.newer import NO_ROLES
+from router.config.reader import (
+    ERRORS_MAX,
+    INCLUDED_BYTES_MAX,
+    MORE_ERRORS,
+    normalized,
+    read_limited,
+)
 from router.config.rewriter import replace_file, unloadable
 from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER
 from sessions.acl.key_names import may_see_key_names
@@ -245,7 +252,7 @@ class Acl:
         """Return the contents of the ACL file. Raises UsersError."""
         path: str = self.config["aclfile"]
         try:
-            return normalized(Path(path).read_bytes())
+            return normalized(read_limited(path))
         except OSError as error:
             raise UsersError(
                 f"Error loading ACLs, opening file '{path}': {error.strerror}"
@@ -291,12 +298,17 @@ class Acl:
         """Parse an ACL file's text. Return its users and any error messages, which cite `path`."""
         users: dict[bytes, User] = {}
         errors: list[bytes] = []
-        for number, raw in enumerate(content.split(b"\n"), 1):
+        for number, raw in enumerate(io.BytesIO(content), 1):
+            if len(errors) > ERRORS_MAX:
+                break
             line = raw.strip(b" \t\r\n")
             if not line or line.startswith(b"#"):
                 continue
             place = b"%b:%d" % (path, number)
             keyword, *rest = line.split(b" ")
+            if keyword == b"role":
+                errors.append(b"%b: %b. " % (place, NO_ROLES.encode()))
+                continue
             if keyword != b"user" or not rest:
                 errors.append(place + b" should start with user keyword followed by the username. ")
                 continue
@@ -309,6 +321,8 @@ class Acl:
                 continue
             users[name] = user = self._rules().new_user(name)
             errors += self._apply_line(user, words, place)
+        if len(errors) > ERRORS_MAX:
+            errors[ERRORS_MAX:] = [f"{MORE_ERRORS} ".encode()]
         return users, errors
 
     def _apply_line(self, user: User, words: list[bytes], place: bytes) -> list[bytes]:
@@ -323,6 +337,8 @@ class Acl:
             return [place + b": Unmatched parenthesis in selector definition."]
         told = False  # every unknown command is reported, but only the first of any other errors
         for rule in rules:
+            if len(errors) > ERRORS_MAX:
+                break
             rule = rule.strip(b"\t\r\n")
             try:
                 self.rules.apply(user, rule)
@@ -341,6 +357,8 @@ class Acl:
         path = os.path.join(os.getcwd(), self.config["aclfile"])
         saved = self.definitions()
         content = b"".join(line + b"\n" for line in self.lines())
+        if len(content) > INCLUDED_BYTES_MAX:
+            raise unloadable("File too large")
         if errors := self._parse(content, bytes_of(path))[1]:
             raise unloadable(text_of(errors[0]))
         await CONFIG_DISK.run(replace_file, path, content)

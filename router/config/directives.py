@@ -704,6 +704,9 @@ NEWER: Final = (
     #: Retention of a new time series, in milliseconds. 0 keeps all samples.
     Directive("ts-retention-policy", Integer(0, LONG_MAX), "0", SHARED),
     #: ## Cluster
+    #: With `yes`, a cluster node requires `tls-cluster`, because nothing else authenticates the
+    #: peers of its bus.
+    Directive("cluster-bus-port-protected-mode", Bool(), "no", LOCAL),
     #: Must be 1; other values are refused.
     Directive(
         "cluster-databases",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import difflib
+import errno
 import glob
 import os
 import re
@@ -21,6 +22,7 @@ INCLUDE_DEPTH_MAX: Final = 64
 INCLUDED_BYTES_MAX: Final = 64 << 20
 """The size limit of a config file, in case a device or log file is included by mistake."""
 ERRORS_MAX: Final = 50
+MORE_ERRORS: Final = "Further errors are not shown."
 SUGGESTED_LENGTH_MAX: Final = 100
 SIMILARITY_MIN: Final = 0.7
 FILE_PLACE: Final = "Reading the configuration file, at line"
@@ -71,16 +73,20 @@ def normalized(content: bytes) -> bytes:
     return content.removeprefix(codecs.BOM_UTF8)
 
 
+def read_limited(path: str) -> bytes:
+    """Return the content of a config or ACL file. Raises OSError, also if it is too large."""
+    with Path(path).open("rb") as file:
+        content = file.read(INCLUDED_BYTES_MAX + 1)
+    if len(content) > INCLUDED_BYTES_MAX:
+        raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
+    return content
+
+
 def _read(path: str) -> str:
     try:
-        with Path(path).open("rb") as file:
-            content = file.read(INCLUDED_BYTES_MAX + 1)
+        return source_text(read_limited(path))
     except OSError as error:
         reason = error.strerror
-    else:
-        if len(content) <= INCLUDED_BYTES_MAX:
-            return source_text(content)
-        reason = "File too large"
     raise FileUnreadable(f"Fatal error, can't open config file '{path}': {reason}")
 
 
@@ -115,7 +121,7 @@ def read_lines(
                 read_line(line, depth)
             except ValueRefused as error:
                 if len(errors) == ERRORS_MAX:
-                    raise ConfigError("Further errors are not shown.") from None
+                    raise ConfigError(MORE_ERRORS) from None
                 is_option = depth == 0 and number > file_lines
                 in_options = in_options if errors else is_option
                 place = option_place(line) if is_option else f"{FILE_PLACE} {number}"

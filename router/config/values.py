@@ -48,6 +48,8 @@ from router.config.rewriter import (
 WRONG_NUMBER = "wrong number of arguments"
 NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"
 NEEDS_READ_ONLY = "min-sync-replicas requires replica-read-only yes"
+BUS_PROTECTION = "cluster-bus-port-protected-mode"
+BUS_NEEDS_TLS = f"{BUS_PROTECTION} requires tls-cluster yes, which authenticates the cluster bus"
 LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
 
 
@@ -242,6 +244,8 @@ class Config:
             raise ValueRefused(IN_CLUSTER_MODE)
         if self["cluster-enabled"] and self["min-sync-replicas"]:
             raise ValueRefused(NO_SYNC_IN_CLUSTER)
+        if _exposes_protected_bus(self.values):
+            raise ValueRefused(BUS_NEEDS_TLS)
         self._clamp()
 
     def _clamp(self) -> None:
@@ -352,6 +356,10 @@ class Config:
         after = self.values | changes
         if changes.keys() & {CACHES, "maxmemory-policy"} and (conflict := cache_conflict(after)):
             raise set_failed(CACHES if CACHES in changes else "maxmemory-policy", conflict)
+        if _exposes_protected_bus(after):
+            raise set_failed(
+                BUS_PROTECTION if BUS_PROTECTION in changes else "tls-cluster", BUS_NEEDS_TLS
+            )
         if after["min-sync-replicas"] and not after["replica-read-only"]:
             if not (upgrading or inherited):
                 name = (
@@ -485,6 +493,10 @@ class Config:
 def set_failed(name: str, reason: str) -> SetError:
     """Return the CONFIG SET error for one directive."""
     return SetError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+
+
+def _exposes_protected_bus(values: dict[str, Any]) -> bool:
+    return is_cluster_node(values) and values[BUS_PROTECTION] and not values["tls-cluster"]
 
 
 def _built_in(path: str) -> str | None:

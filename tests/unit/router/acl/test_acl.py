@@ -10,6 +10,7 @@ import pytest
 from router.acl.log import AclLog
 from router.acl.users import Acl, UsersError
 from router.config import Config
+from router.config.reader import ERRORS_MAX
 from router.table import full_table
 
 TABLE = full_table()
@@ -124,3 +125,12 @@ def test_the_log_puts_what_processes_have_noted_into_one_order() -> None:
     assert [(entry.subject, entry.count, entry.number) for entry in log.entries] == [
         (b"b", 4, 1), (b"b", 1, 2),
     ]  # fmt: skip
+
+
+def test_a_file_that_is_no_acl_file_gets_a_short_error(tmp_path):
+    (path := tmp_path / "server.log").write_text("1:M Ready to accept connections\n" * 100_000)
+    with pytest.raises(UsersError, match="Further errors are not shown") as caught:
+        acl(f"aclfile {path}")
+    assert str(caught.value).count("should start with") == ERRORS_MAX
+    with pytest.raises(UsersError, match="File too large"):
+        acl("aclfile /dev/zero")
