@@ -14,6 +14,7 @@ import uvloop
 
 from actors.system.descriptors import TooFewDescriptors, clients_at_start
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
+from actors.system.orphans import reap_orphans
 from protocol.introspection.docs_files import docs_by_group
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import UsersError
@@ -97,6 +98,7 @@ async def _serve(system: System, listeners: Listeners, supervision: Supervision)
     await load_tls()
     reloading = asyncio.create_task(system.certificates.run(load_tls))
     watching = asyncio.create_task(watch_disk(state, system.config.file))
+    reaping = asyncio.create_task(reap_orphans(system.scripts.is_running))
     await system.resolver.start()
     service.connections.listen(listeners.sockets)
     logger.info("Sentinel ID is %s", state.id)
@@ -111,6 +113,7 @@ async def _serve(system: System, listeners: Listeners, supervision: Supervision)
         await asyncio.sleep(delay_ms / 1000)
     reloading.cancel()
     watching.cancel()
+    reaping.cancel()
     supervision.tell(STOPPING)
     if state.dirty:
         state.save()

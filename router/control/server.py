@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
+from actors.system.orphans import reap_orphans
 from persistence.directory import Names, stored_dataset
 from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
@@ -33,6 +34,7 @@ from router.control.process.supervision import READY, STATUS_READY, STOPPING
 from router.control.program import Program
 from router.control.shape.driver import Driver
 from router.control.shape.following import Following
+from router.control.supervisor.process import ChildProcess
 from router.control.supervisor.supervisor import LoadFailed, StartError
 from router.control.supervisor.watchdog import Watchdog
 from router.control.topology.retry import MoveError
@@ -224,6 +226,7 @@ def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
         server.memory.run(),
         server.auto_maxmemory.run(),
         watchdog.run(),
+        reap_orphans(lambda pid: pid in ChildProcess.unreaped or pid == server.dashboard.pid),
         SavePoints(*server.core, server.refusals, server.saver).run(),
         replication.run(),
         fence.run(),

@@ -59,6 +59,9 @@ class Scripts:
             if self._state.now - now < SPAWN_MS_MAX:
                 self._start(job)
 
+    def is_running(self, pid: int) -> bool:
+        return any(job.process is not None and job.process.pid == pid for job in self.jobs)
+
     def _start(self, job: Job) -> None:
         job.attempts += 1
         job.start_at = self._state.now

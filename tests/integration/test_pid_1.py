@@ -3,6 +3,7 @@
 PID 1 ignores signals that have no handler, so stopping the container would take a SIGKILL.
 """
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -11,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers import ROOT
+from tests.support.patience import until
+from tests.support.servers import ROOT, free_port
 
 UNSHARE = "unshare", "--pid", "--fork", "--kill-child"
 PROGRAM = """
@@ -50,5 +52,43 @@ def test_sigterm_ends_a_program_that_is_still_starting(tmp_path, name, code, is_
             if is_early:
                 os.write(outer.stdin.fileno(), b"\n")
             assert outer.wait(60) == code
+        finally:
+            outer.kill()
+
+
+ORPHANS = """
+import os, sys
+for _ in range(3):  # children that the program knows nothing of, like adopted ones
+    if not os.fork():
+        os._exit(0)
+os.execv(sys.executable, [sys.executable, "-m", *sys.argv[1:]])
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("program", ["shardis", "sentinel"])
+def test_orphans_are_reaped(tmp_path, program):
+    if subprocess.run([*UNSHARE, "true"], check=False).returncode:
+        pytest.skip("no permission to create PID namespaces")
+    (config := tmp_path / "conf").write_text(f"port {free_port()}\ndir {tmp_path}\n")
+    command = [*UNSHARE, "--mount-proc", sys.executable, "-c", ORPHANS, program, config]
+
+    def children(pid):
+        return Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+
+    with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT) as outer:
+        try:
+            assert any(b"Ready to accept" in line for line in outer.stdout)
+            (pid,) = children(outer.pid)
+
+            def states():
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    return [Path(f"/proc/{one}/status").read_text() for one in children(pid)]
+                return ["zombie"]
+
+            until(lambda: "zombie" not in "".join(states()))
+            os.kill(int(pid), signal.SIGTERM)
+            assert b"Traceback" not in outer.stdout.read()
+            assert outer.wait(60) == 0
         finally:
             outer.kill()

@@ -73,6 +73,10 @@ class Dashboard:
         self._changed = asyncio.Event()
         self._checksum = _installed_checksum()
 
+    @property
+    def pid(self) -> int | None:
+        return None if self._process is None else self._process.pid
+
     def open(self) -> None:
         """Bind dashboard-port, if it is set. On failure, log it and run without a dashboard."""
         with contextlib.suppress(ListenError):

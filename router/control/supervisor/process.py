@@ -11,7 +11,7 @@ import os
 import signal
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import ClassVar, Final
 
 EXIT_SPIN_SECONDS: Final = 0.01
 """How long to block the event loop, polling for the exit status, once the sentinel pipe has closed.
@@ -30,8 +30,11 @@ class ChildProcess:
     closes it and reaps the child, even if the caller has dropped the handle.
     """
 
+    unreaped: ClassVar[set[int]] = set()  # the pids of all handles
+
     def __init__(self, pid: int, sentinel: int) -> None:
         self.pid = pid
+        self.unreaped.add(pid)
         self.exitcode: int | None = None  # -N if killed by signal N
         self.on_exit: Callable[[], None] | None = None
         self._exited = asyncio.Event()
@@ -62,6 +65,7 @@ class ChildProcess:
                 self._loop.call_later(POLL_SECONDS, self._reap)
                 return
             time.sleep(SPIN_STEP_SECONDS)
+        self.unreaped.remove(self.pid)
         self.exitcode = os.waitstatus_to_exitcode(reaped[1])
         self._exited.set()
         if self.on_exit is not None:
