@@ -37,7 +37,8 @@ RUN for name in shardis redis valkey; do \
         && useradd --system --non-unique --uid 999 --gid 999 --home-dir /data --shell /usr/sbin/nologin $name \
         || exit; \
     done \
-    && install -d -o shardis -g shardis -m 0755 /data /run/valkey
+    && install -d -o shardis -g shardis -m 0755 /data \
+    && install -d -o shardis -g shardis -m 1777 /run/valkey
 # Health checks written for those images call their clients, or Alpine's tools. Debian's BusyBox
 # lacks `nc -z`.
 RUN apt-get update \
