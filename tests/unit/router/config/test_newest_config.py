@@ -1,7 +1,7 @@
 """The directives and ACL rules of Redis 8.12 and Valkey 9.2 load, or are refused with a reason.
 
-names.json has what Redis 8.12.2 and Valkey 9.2.2 answered to COMMAND LIST and ACL CAT, and the lines
-that they wrote for DEBUG CONFIG-REWRITE-FORCE-ALL.
+names.json has what Redis 8.12.2 and Valkey 9.2.2 answered to COMMAND LIST and ACL CAT, and the
+lines that they wrote for DEBUG CONFIG-REWRITE-FORCE-ALL.
 """
 
 from __future__ import annotations
