@@ -31,16 +31,16 @@ def test_a_restart_changes_the_count_and_keeps_data_and_settings(own_server, sha
 
 def test_a_restart_that_would_not_fit_or_is_not_allowed_changes_nothing(own_server):
     server = own_server(
-        shards=1, workers=1, extra=("--memory-limit", "1gb", "--maxmemory", "693mb")
+        shards=1, workers=1, extra=("--memory-limit", "1gb", "--maxmemory", "713mb")
     )
     done = shardctl(server, "shards", "add", "--restart", "--yes")
     assert done.returncode == 1
-    assert "1. Run 'shardctl config set maxmemory 652mb'.\n2. Repeat" in done.stderr
+    assert "1. Run 'shardctl config set maxmemory 672mb'.\n2. Repeat" in done.stderr
     request = "SHARDIS", "UPGRADE", 1, "SHARDS"
-    assert call(server, *request, 2) == b"-ERR 2 shards leave room for 652 MB of data\r\n"
+    assert call(server, *request, 2) == b"-ERR 2 shards leave room for 672 MB of data\r\n"
     for rest in (), (0,), (1025,), ("x",), (2, "NOW"):
         assert call(server, *request, *rest).startswith(b"-ERR")
-    call(server, "CONFIG", "SET", "maxmemory", "652mb")
+    call(server, "CONFIG", "SET", "maxmemory", "672mb")
     assert b'"refusal": ""' in call(server, *request, 2, "DRYRUN")
     call(server, "ACL", "SETUSER", "default", "-config|set")
     assert call(server, *request, 2).startswith(b"-NOPERM")
@@ -59,7 +59,7 @@ def test_a_restart_that_would_not_fit_or_is_not_allowed_changes_nothing(own_serv
 )
 def test_the_plan_lists_what_must_happen_first(used_mb, growth_mb, disk_mb, obstacle, steps):
     config = Config()
-    config.values.update({"shards": 1, "io-workers": 1, "maxmemory": 652 * MB})
+    config.values.update({"shards": 1, "io-workers": 1, "maxmemory": 672 * MB})
     resources = Resources(1000, used_mb * MB, growth_mb * MB, 1024 * MB, disk_mb * MB)
     plan = plan_restart(config, 2, resources, obstacle)
     assert bool(plan.refusal) == bool(steps)
