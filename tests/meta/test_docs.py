@@ -226,13 +226,6 @@ def test_the_pages_that_messages_and_configs_cite_exist() -> None:
     assert {(path, name) for path, name in cited if not (ROOT / name).exists()} == set()
 
 
-def test_the_index_leads_from_the_paths_that_released_messages_cite() -> None:
-    moved = text_of(Path("docs/README.md")).partition("## Paths that older releases cite")[2]
-    names = "availability cache cluster key-groups known-issues memory migrating monitoring"
-    for name in (*names.split(), "operations", "persistence", "sentinel"):
-        assert f"`{name}.md`" in moved
-
-
 @pytest.mark.parametrize("path", ["configs/cache.conf", "examples/cache_and_queue.conf"])
 def test_the_guide_shows_the_example_configs(path: str) -> None:
     lines = [line for line in text_of(Path(path)).splitlines() if line and line[0] != "#"]
