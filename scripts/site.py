@@ -50,7 +50,7 @@ PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
     "guide": (
         *("install", "from-redis", "configure", "cache", "data", "three-servers", "scale"),
-        *("monitor", "upgrade", "troubleshooting", "checklist"),
+        *("monitor", "upgrade", "common-problems", "checklist"),
     ),
     "develop": (
         *("examples", "differences", "transactions", "key-groups", "scripts", "newer-commands"),
@@ -60,7 +60,7 @@ CHAPTERS = {
     "reference": (
         *("commands", "directives", "shardctl", "info", "metrics", "glossary"),
         *("configuration", "security", "memory", "compression", "sizing", "operations"),
-        *("monitoring", "troubleshooting", "persistence", "backup", "migrating"),
+        *("monitoring", "troubleshooting", "persistence", "backup", "migration-details"),
         *("topologies", "availability", "replication", "sentinel", "cluster"),
         *("upgrading", "promises", "known-issues"),
     ),

@@ -740,8 +740,8 @@ NEWER: Final = (
     #: With `relaxed`, load files, full syncs and `DUMP` payloads of a
     #: [newer RDB version](../internals/formats.md) if all their types are known.
     Directive("rdb-version-check", Choice(("strict", "relaxed")), "strict", LOCAL),
-    #: Accept keys that Redis's [`BLESS`](migrating.md#blessed-keys) protects, even if the policy
-    #: can evict them here.
+    #: Accept keys that Redis's [`BLESS`](migration-details.md#blessed-keys) protects, even if the
+    #: policy can evict them here.
     Directive("drop-bless-flags", Bool(), "no", SHARED),
     #: ## Search
     #: Default factor of the scorer `BM25STD.TANH`.

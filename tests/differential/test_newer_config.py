@@ -110,6 +110,6 @@ def test_rules_for_missing_commands_are_kept_and_grant_nothing() -> None:
 
 
 def test_the_manual_lists_the_aliases_and_the_refused_directives() -> None:
-    page = (ROOT / "docs/reference/migrating.md").read_text()
+    page = (ROOT / "docs/reference/migration-details.md").read_text()
     refused = [name for name, one in WITHOUT_EFFECT.items() if not one.taken]
     assert [name for name in (*ALIASES, *refused) if f"`{name}`" not in page] == []

@@ -98,7 +98,7 @@ def shell(tmp_path):
 
 
 def test_the_guide_is_among_the_pages():
-    names = "install from-redis configure cache data scale monitor upgrade troubleshooting"
+    names = "install from-redis configure cache data scale monitor upgrade common-problems"
     guide = {f"guide/{name}.md" for name in names.split()}
     assert guide | {"develop/examples.md", "reference/security.md"} <= set(PAGES)
 
