@@ -9,7 +9,7 @@ python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeli
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      CPU time with more workers and shards
 python -m bench.macro --scenario scaling     throughput by CPU count, measured and emulated
-python -m bench.macro --scenario scaling --cpus 8,32 --clients 256 --cases cache --rounds 1
+python -m bench.macro --scenario scaling --cpus 4,8 --clients 256 --cases cache --rounds 1
 python -m bench.macro --scenario mixed       a cache beside other requests, emulated, by shape
 python -m bench.macro --scenario busy-saves  BGSAVE of ten million keys beside clients
 python -m bench.macro --scenario snapshots   SAVE and restart with ten million keys

@@ -23,7 +23,7 @@ from bench.macro.servers import Server, ServerFailed, Variant
 from bench.macro.virtual_cores import Machine, Prefix, Tools
 from bench.macro.workloads import Workload
 
-CPU_COUNTS: Final = (2, 4, 8, 16, 32)
+CPU_COUNTS: Final = (2, 4, 8, 16)
 CLIENT_COUNTS: Final = (1, 16, 256, 1024)
 CHECK_CPUS: Final = 2
 CHECKED: Final = ("cache", "cache-p16", "x-mget10", "x-rename", "x-lua-queue")
