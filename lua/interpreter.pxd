@@ -100,6 +100,7 @@ cdef class Interpreter:
     cdef readonly NativeTable table
     cdef Caller caller
     cdef JsonCopy json
+    cdef public object fieldsets        # HIMPORT's, of the running script; or None
     cdef object log                     # (level, text)
     cdef int hook_step                  # instructions between two calls of the hook
     cdef int instructions               # since the last `interrupt`

@@ -6,8 +6,10 @@ import secrets
 
 from actors.ipc.pressure import PRESSURE
 from lua.flags import ScriptFlags
+from protocol.client.requests import decode, encode
 from protocol.commands import F
 from protocol.errors import CONTAINER_FULL, OUT_OF_MEMORY, CommandError
+from protocol.reply import Reply
 from protocol.version import REPORTED, VALKEY_VERSION, version_number
 from sessions.acl.accounts import sort_denial
 
@@ -445,6 +447,36 @@ cdef int run_command(Machine *m) noexcept:
         return refuse_write(m)
     if unlikely(spec.flags & FLAG_BLOCKING) and not reported.has_74 and wants_to_block(m):
         return CALL_REFUSED
+    if unlikely(spec.is_subcommand) and is_word(m, 0, b"HIMPORT"):
+        return call_with_fieldsets(interpreter, m, id)
+    return interpreter.caller.call(m, id)
+
+
+cdef int call_with_fieldsets(Interpreter interpreter, Machine *m, int32_t id) noexcept:
+    """Run a HIMPORT subcommand. A script has fieldsets of its own, which end with it."""
+    cdef list words = decode(m.raw.data[:m.raw.used])
+    cdef bytes raw
+    cdef size_t at
+    cdef uint32_t i
+    command = interpreter.table.table.by_id[id]
+    if not command.keys:
+        reply = Reply(m.resp)
+        try:
+            command.handler(interpreter, words, reply)
+        except CommandError as error:
+            reply.error(error.message)
+        raw = reply.take()
+        buffer_append(&m.reply, <const char *>raw, len(raw))
+        return CALL_DONE
+    if interpreter.fieldsets is not None and interpreter.fieldsets.resolve(words):
+        raw = encode(words)
+        m.raw.used = 0
+        buffer_append(&m.raw, <const char *>raw, len(raw))
+        at = 0
+        for i in range(m.argc):
+            m.spans[i].offset = raw.index(b"\n", raw.index(b"$", at)) + 1
+            m.spans[i].length = len(words[i])
+            at = m.spans[i].offset + m.spans[i].length
     return interpreter.caller.call(m, id)
 
 
@@ -1446,6 +1478,7 @@ cdef class Interpreter:
             write_error(out, b"Error running script: not enough memory", 39)
         m.running = False
         m.out = NULL
+        self.fieldsets = None
         lua_settop(L, 0)
         if unlikely(m.random.sequence):
             return_sequence(&m.random)

@@ -147,6 +147,17 @@ def common_count(args: Args, first: int, type: bytes) -> Reduction | None:
     return Reduction(KINDS[type], [store], *parts, is_counted=True, limit=limit)
 
 
+def set_count(args: Args, first: int, *, keeps_first: bool = False) -> Reduction | None:
+    """Return a plan for SUNIONCARD, or for SDIFFCARD, in which each shard unites its own keys."""
+    if (parts := _counted(args, first)) is None:
+        return None
+    options = rb"( LIMIT (0|[1-9][0-9]{0,17})%b)*" % (b"" if keeps_first else b"| APPROX")
+    if not re.fullmatch(options, b" ".join([b"", *parts[2]]).upper()):
+        return None
+    store = [b"SUNIONSTORE"]
+    return Reduction(KINDS[b"set"], store, *parts, is_counted=True, keeps_first=keeps_first)
+
+
 def scored_difference(args: Args, first: int) -> Reduction | None:
     if (parts := _counted(args, first)) is None or not _is_reply_option(parts[2], first):
         return None

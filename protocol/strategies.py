@@ -127,6 +127,53 @@ class Move:
     replicated_as: bytes = b""
     """The nonblocking command that replicas get instead of `take` and `give`, where possible."""
 
+    def reads(self, args: Args) -> list[Args]:
+        """Return the reads that decide the reply. Raises CommandError for invalid arguments."""
+        self.take(args)
+        self.give(args)
+        return [self.peek(args)]
+
+    def reply(self, args: Args, found: list[bytes], resp: int) -> bytes:
+        """Return the client's raw reply, given the raw replies to `reads`."""
+        return found[0]
+
+    def writes(self, args: Args, reply: bytes) -> list[Args]:
+        """Return the single-key commands that move what `reply` reports, in Redis's order."""
+        if self.element_at:
+            return [self.take(args), [*self.give(args), args[self.element_at]]]
+        return [[*self.give(args), reply[reply.index(b"\n") + 1 : -2]], self.take(args)]
+
+
+@dataclass(frozen=True, slots=True)
+class MoveMany:
+    """Like `Move`, for a command that moves several elements and replies with them (ZMOVE).
+
+    SHARDIS.PEEK gets the reply from the source's shard, and also validates the arguments.
+    """
+
+    type: bytes
+    writes: Callable[[Args, bytes], list[Args]]
+    """Takes the arguments and the raw reply, and builds a command for each of the two keys."""
+    length_min: Callable[[Args], int] | None = None
+    """For a blocking command, the length that the source must reach, or 0 for any."""
+    check: Callable[[Args], Args | None] | None = None
+    """Builds a read of the target, if that decides which elements move."""
+    narrow: Callable[[Args, list[bytes]], list[bytes]] | None = None
+    """Takes the arguments and the raw replies to `reads`, and returns the raw elements to move."""
+
+    def reads(self, args: Args) -> list[Args]:
+        """Return the reads that decide the reply. The first is the source's."""
+        check = self.check(args) if self.check else None
+        return [[b"SHARDIS.PEEK", args[1], *args], *([check] if check else [])]
+
+    def reply(self, args: Args, found: list[bytes], resp: int) -> bytes:
+        """Return the client's raw reply, given the raw replies to `reads`."""
+        if self.narrow is None or any(one[:1] != b"*" or one[1:2] == b"-" for one in found):
+            return found[0]
+        if moved := self.narrow(args, found):
+            return b"*%d\r\n%b" % (len(moved), b"".join(moved))
+        return b"*-1\r\n" if resp == 2 else b"_\r\n"
+
 
 @dataclass(frozen=True, slots=True)
 class Rename:
@@ -349,6 +396,7 @@ Strategy = (
     | AllOrNone
     | FirstNonEmpty
     | Move
+    | MoveMany
     | Rename
     | Compute
     | PerStream

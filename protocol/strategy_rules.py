@@ -49,7 +49,8 @@ def _rules(command: Command) -> Rules:
     strategy, flags = command.cross, command.flags
     yield isinstance(strategy, cross.Strategy | None), "cross must be an instance of a strategy"
     if F.BLOCKING in flags and command.place in (Place.SHARD, Place.FANOUT):
-        can_block = isinstance(strategy, cross.FirstNonEmpty | cross.Move | cross.PerStream)
+        moves = isinstance(strategy, cross.Move | cross.MoveMany)
+        can_block = moves or isinstance(strategy, cross.FirstNonEmpty | cross.PerStream)
         yield can_block, "cannot block: use FirstNonEmpty, Move or PerStream"
         yield not command.verbatim, "cannot log a blocking command verbatim"
     match strategy:
@@ -123,6 +124,10 @@ def _keyed_rules(command: Command) -> Rules:
                 not blocks or (strategy.type == b"list" and not at),
                 "can block only to pop a list",
             )
+        case cross.MoveMany():
+            yield is_pair and abs(arity) >= 3 + blocks, "needs a source, a target, then any timeout"
+            yield strategy.type in (b"list", b"zset"), "moves elements of a list or zset"
+            yield not command.verbatim, "must be logged as writes to single keys"
         case cross.Rename():
             yield is_pair and arity == 3, "takes a source, a target and nothing else"
         case cross.Nondeterministic():

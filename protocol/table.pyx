@@ -41,6 +41,7 @@ cdef dict STRATEGIES = {
     strategies.AllOrNone: cross.CROSS_ALL_OR_NONE,
     strategies.FirstNonEmpty: cross.CROSS_FIRST_NON_EMPTY,
     strategies.Move: cross.CROSS_MOVE,
+    strategies.MoveMany: cross.CROSS_MOVE_MANY,
     strategies.Rename: cross.CROSS_RENAME,
     strategies.Compute: cross.CROSS_COMPUTE,
     strategies.PerStream: cross.CROSS_PER_STREAM,

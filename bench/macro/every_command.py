@@ -23,6 +23,11 @@ LEFT_OUT = {
     "OBJECT": "only a container of subcommands",
     "XGROUP": "only a container of subcommands",
     "XINFO": "only a container of subcommands",
+    "HIMPORT": "only a container of subcommands",
+    **dict.fromkeys(
+        ("HIMPORT|PREPARE", "HIMPORT|SET", "HIMPORT|DISCARD", "HIMPORT|DISCARDALL"),
+        "each connection has to prepare its own fieldset",
+    ),
     "OBJECT|FREQ": "an error under the shipped eviction policy",
     "PFDEBUG": "a tool of tests",
     "DELIFEQ": "Redis has no such command; DELEX IFEQ is the same",
@@ -130,6 +135,7 @@ HASH_CASES = (
 
 LIST_CASES = (
     Case("BLMOVE", "BLMOVE list list LEFT RIGHT 1", (LIST,)),
+    Case("BLMOVEM", "BLMOVEM list list LEFT RIGHT 1 COUNT 10 BULK", (LIST,)),
     Case("BLMPOP", "BLMPOP 1 1 list LEFT", (Fill("RPUSH list", 0, "item"),), drain=1),
     Case("BLPOP", "BLPOP list 1", (Fill("RPUSH list", 0, "item"),), drain=1),
     Case("BRPOP", "BRPOP list 1", (Fill("RPUSH list", 0, "item"),), drain=1),
@@ -138,6 +144,7 @@ LIST_CASES = (
     Case("LINSERT", f"LINSERT list:{R} BEFORE item10 x", (LISTS,)),
     Case("LLEN", f"LLEN list:{R}", (LISTS,)),
     Case("LMOVE", "LMOVE list list LEFT RIGHT", (LIST,)),
+    Case("LMOVEM", "LMOVEM list list LEFT RIGHT COUNT 10 BULK", (LIST,)),
     Case("LMPOP", "LMPOP 1 list LEFT", (Fill("RPUSH list", 0, "item"),), drain=1),
     Case("LPOP", "LPOP list", (Fill("RPUSH list", 0, "item"),), drain=1),
     Case("LPOP count", "LPOP list 5", (Fill("RPUSH list", 0, "item"),), drain=5),
@@ -159,6 +166,7 @@ SET_CASES = (
     Case("SADD", f"SADD set member:{R}", (SET,)),
     Case("SCARD", f"SCARD set:{R}", (SETS,)),
     Case("SDIFF", f"SDIFF set:{R} other:{R}", (SETS, OTHER_SETS)),
+    Case("SDIFFCARD", f"SDIFFCARD 2 set:{R} other:{R}", (SETS, OTHER_SETS)),
     Case("SDIFFSTORE", f"SDIFFSTORE to set:{R} other:{R}", (SETS, OTHER_SETS)),
     Case("SINTER", f"SINTER set:{R} other:{R}", (SETS, OTHER_SETS)),
     Case("SINTERCARD", f"SINTERCARD 2 set:{R} other:{R}", (SETS, OTHER_SETS)),
@@ -172,12 +180,14 @@ SET_CASES = (
     Case("SREM", f"SREM set member:{R}", (Fill("SADD set", 0, f"member:{R}"),), drain=2),
     Case("SSCAN", "SSCAN set 0 COUNT 10", (SET,)),
     Case("SUNION", f"SUNION set:{R} other:{R}", (SETS, OTHER_SETS)),
+    Case("SUNIONCARD", f"SUNIONCARD 2 set:{R} other:{R}", (SETS, OTHER_SETS)),
     Case("SUNIONSTORE", f"SUNIONSTORE to set:{R} other:{R}", (SETS, OTHER_SETS)),
 )
 
 _POPPED = (Fill("ZADD zset", 0, f"{R} member:{R}"),)
 _TWO = (ZSETS, OTHER_ZSETS)
 ZSET_CASES = (
+    Case("BZMOVE", "BZMOVE zset to MIN 1", _POPPED, drain=1),
     Case("BZMPOP", "BZMPOP 1 1 zset MIN", _POPPED, drain=1),
     Case("BZPOPMAX", "BZPOPMAX zset 1", _POPPED, drain=1),
     Case("BZPOPMIN", "BZPOPMIN zset 1", _POPPED, drain=1),
@@ -193,6 +203,8 @@ ZSET_CASES = (
     Case("ZINTERCARD", f"ZINTERCARD 2 zset:{R} other:{R}", _TWO),
     Case("ZINTERSTORE", f"ZINTERSTORE to 2 zset:{R} other:{R}", _TWO),
     Case("ZLEXCOUNT", f"ZLEXCOUNT lex [member:{R} +", (LEX,)),
+    Case("ZMOVE", "ZMOVE zset to MIN", _POPPED, drain=1),
+    Case("ZMOVEMEMBER", f"ZMOVEMEMBER zset to MEMBERS 1 member:{R}", _POPPED, drain=2),
     Case("ZMPOP", "ZMPOP 1 zset MIN", _POPPED, drain=1),
     Case("ZMSCORE", f"ZMSCORE zset {words('member:' + R, 5)}", (ZSET,)),
     Case("ZPOPMAX", "ZPOPMAX zset", _POPPED, drain=1),
@@ -287,6 +299,7 @@ BITMAP_CASES = (
     Case("BITFIELD_RO", f"BITFIELD_RO bits:{R} GET u8 8 GET i16 24", (BITS,)),
     Case("BITOP", f"BITOP AND to bits:{R} bits:{R}", (BITS,)),
     Case("BITPOS", f"BITPOS bits:{R} 1 5", (BITS,)),
+    Case("BITRANGEINTARRAY", f"BITRANGEINTARRAY bits:{R} 0 -1 LIMIT 10", (BITS,)),
     Case("GETBIT", f"GETBIT bits:{R} 77", (BITS,)),
     Case("SETBIT", f"SETBIT bits:{R} 77 1", (BITS,)),
 )

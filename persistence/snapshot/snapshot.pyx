@@ -616,7 +616,7 @@ cdef class Snapshot:
         if own_slots is not None:
             walk.own_slots = <const uint8_t *>PyBytes_AS_STRING(own_slots)
         walk.writer.compress = COMPRESS_LATER if compress else COMPRESS_NOT
-        walk.writer.idle = policy.endswith((b"-lru", b"-density"))
+        walk.writer.idle = policy.endswith((b"-lru", b"-lrm", b"-density"))
         walk.writer.database = -1
         walk.aside = walk.writer
         walk.frozen_min = frozen_bytes_min

@@ -10,7 +10,8 @@ REDIS_POLICIES: Final = (
     *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"),
     *("allkeys-lru", "allkeys-lfu", "allkeys-random", NO_EVICTION),
 )
-OWN_POLICIES: Final = ("volatile-density", "allkeys-density")
+OWN_POLICIES: Final = ("volatile-density", "allkeys-density", "volatile-lrm", "allkeys-lrm")
+"""Those that Redis 7.2 lacks."""
 CACHE_CAUSES: Final = {
     "maxmemory": "maxmemory leaves too little of the memory limit for everything else",
     "overhead": "fragmentation and other overhead take more memory than usual",

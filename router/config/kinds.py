@@ -571,7 +571,7 @@ class Master(TextValue):
 
 
 EVENT_CLASSES: Final = "g$lshzxetd"  # the event classes that the letter "A" stands for
-EVENT_LETTERS: Final = "g$lshzxetdKEmn"
+EVENT_LETTERS: Final = "g$lshzxetdKEmnoc"
 
 
 @dataclass(frozen=True, slots=True)
@@ -588,7 +588,7 @@ class Events(TextValue):
         if letters.issuperset(EVENT_CLASSES):
             letters.add("A")
         classes = "A" if "A" in letters else EVENT_CLASSES
-        return "".join(letter for letter in classes + "nKEm" if letter in letters)
+        return "".join(letter for letter in classes + "nocKEm" if letter in letters)
 
     def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
         return Rewritten.one(f"{name} {quote_word(self.show(value))}", value != default)

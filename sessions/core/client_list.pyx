@@ -257,6 +257,7 @@ cdef class ClientListEntry(ClientState):
             + (0 if self.waiting is None
                else touched(&self.waiting.raw) + touched(&self.waiting.headers))
             + len(self.name) + len(self.library_name) + len(self.library_version)
+            + (0 if self.fieldsets is None else <size_t>self.fieldsets.size)
             + (0 if not self.watched else len(self.watched) * <size_t>WATCHED_BYTES)
             + (0 if self.subscribed is None
                else <size_t>sum(map(len, self.subscribed.by_kind)) * <size_t>WATCHED_BYTES)

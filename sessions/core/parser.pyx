@@ -6,6 +6,7 @@ import os
 from actors.system import disk_space
 from protocol.commands import F, Place
 from protocol.errors import MISCONF_AOF, quoted, unknown_command, unknown_subcommand, wrong_count
+from sessions.core.fieldsets import Fieldsets
 
 from cpython.buffer cimport PyBUF_READ
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -176,6 +177,9 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             id < 0 or dispatcher.table.specs[id].renamed
         ):
             id = translate(session, id, &raw, &length)
+        if id >= 0 and unlikely(dispatcher.table.specs[id].is_subcommand) and (
+                id in dispatcher.import_ids):
+            use_fieldsets(session, &dispatcher.table.specs[id], &raw, &length)
         if unlikely(session.attention & ATTENTION_SCRIPT) and waits_for_script(session, id, raw):
             # If more follows, the host may run the scripts as one batch.
             session.gathers_scripts = (
@@ -344,17 +348,40 @@ cdef bint waits_for_script(Session session, int32_t id, const char *raw) except 
 cdef int32_t translate(Session session, int32_t id, const char **raw, size_t *length) except? -3:
     """Rewrite a command's rename-command alias to its real name. Returns the command ID."""
     cdef DispatcherBase dispatcher = session.dispatcher
-    cdef Buffer *out = &dispatcher.scan.inline_
     cdef list words = session._arguments(raw[0])
-    cdef bytes name = dispatcher.renames.get(words[0].upper()), word
-    cdef uint32_t i
+    cdef bytes name = dispatcher.renames.get(words[0].upper())
     session.argument_bytes = 0
     if name is None:
         return id
     if not name:
         return UNKNOWN_COMMAND
     words[0] = name
-    # From here on it is as if it had come inline: its bytes are in that buffer.
+    rewrite(session, words, raw, length)
+    return dispatcher.table.lookup(raw[0], dispatcher.scan.spans, dispatcher.scan.argc)
+
+
+cdef int use_fieldsets(Session session, const CommandSpec *spec, const char **raw,
+                       size_t *length) except -1:
+    """Give a HIMPORT SET its fields, or note a change of fieldsets that is about to be queued."""
+    if not takes(spec, session.dispatcher.scan.argc):
+        return 0
+    cdef list words = session._arguments(raw[0])
+    session.argument_bytes = 0
+    session.fieldsets = session.fieldsets or Fieldsets()
+    if spec.place == PLACE_SHARD:
+        if session.fieldsets.resolve(words):
+            rewrite(session, words, raw, length)
+    elif session.attention & ATTENTION_MULTI:
+        session.fieldsets.queue(words)
+    return 0
+
+
+cdef int rewrite(Session session, list words, const char **raw, size_t *length) except -1:
+    """Replace the scanned command by one of as many arguments, as if that had come inline."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    cdef Buffer *out = &dispatcher.scan.inline_
+    cdef bytes word
+    cdef uint32_t i
     dispatcher.finish(session)
     out.used = 0
     head = b"*%d\r\n" % len(words)
@@ -370,7 +397,7 @@ cdef int32_t translate(Session session, int32_t id, const char **raw, size_t *le
     dispatcher.scan.is_inline = True
     raw[0] = out.data
     length[0] = out.used
-    return dispatcher.table.lookup(out.data, dispatcher.scan.spans, dispatcher.scan.argc)
+    return 0
 
 
 cdef size_t queue_changes(Session session, const CommandSpec *spec, const char *data,

@@ -32,6 +32,7 @@ cdef class ClientRules:
     cdef int32_t multi_id
     cdef int32_t exec_id
     cdef int32_t watch_id
+    cdef set import_ids                     # HIMPORT's subcommands
     cdef set passes_queue                   # commands that MULTI does not queue
     cdef set subscriber_ids                 # commands that a RESP2 subscriber may send
     # features

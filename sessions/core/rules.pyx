@@ -48,6 +48,7 @@ cdef class ClientRules:
         self.refused_writes = b""
         self.now_ms = clock_ns(CLOCK_MONOTONIC) // 1_000_000
         self.slow_us = 1 << 62
+        self.import_ids = {one.id for one in table.table if one.container == "HIMPORT"}
         self.ping_id = table.table["PING"].id if "PING" in table.table else -1
         self.multi_id = table.table["MULTI"].id if "MULTI" in table.table else -1
         self.exec_id = table.table["EXEC"].id if "EXEC" in table.table else -1

@@ -10,6 +10,7 @@ from sessions.acl.permissions import Permissions
 from sessions.buffers.queue import CommandQueue
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
+from sessions.core.fieldsets import Fieldsets
 from sessions.core.push_state import Monitoring, Send, Tracker
 from sessions.stats.counts import CommandCounts
 from sessions.stats.feed import Feed
@@ -171,6 +172,7 @@ class Session:
     def cluster_flags(self) -> int: ...
     no_evict: bool
     follows_redirects: bool
+    fieldsets: Fieldsets | None
     no_script_limit: bool
     @property
     def no_touch(self) -> bool: ...

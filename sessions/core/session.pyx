@@ -349,6 +349,8 @@ cdef class Session(ClientPushes):
         """Forget what is queued, and leave MULTI."""
         self.attention &= ~ATTENTION_MULTI
         self.waiting.clear()
+        if self.fieldsets is not None:
+            self.fieldsets.queued = None
         return 0
 
     cpdef discard(self):
@@ -615,7 +617,7 @@ cdef class Session(ClientPushes):
         self.run_flags = RUN_REPLY_OFF if self.attention & ATTENTION_SKIP else 0
         self.no_evict = False
         self.reads_replica = False
-        self.monitoring = None
+        self.monitoring = self.fieldsets = None
         if self.tracker is not None:
             self.dispatcher.trackers.leave(self)
 

@@ -100,6 +100,7 @@ cdef class ClientState:
     cdef public bint follows_redirects      # CLIENT CAPA redirect
     cdef readonly int debugs                # see `debug_scripts`
     cdef public object handshake            # REPLCONF state, or None
+    cdef public object fieldsets            # HIMPORT's, or None
     # MULTI and WATCH
     cdef readonly CommandQueue waiting      # the queue; None before the first MULTI
     cdef readonly dict watched              # (database, key) -> shard; None before the first WATCH

@@ -7,7 +7,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from protocol.numbers cimport parse_int64, parse_long_double
 
 from protocol.errors import CommandError
-from protocol.strategies import PerStream
+from protocol.strategies import MoveMany, PerStream
 
 cdef bytes OUT_OF_RANGE = b"ERR timeout is out of range"
 cdef bytes NEGATIVE = b"ERR timeout is negative"
@@ -18,6 +18,8 @@ cdef extern from "<math.h>" nogil:
 
 def timeout_index(command, list args not None):
     cdef Py_ssize_t at = 1, found = 0
+    if isinstance(command.cross, MoveMany):     # its options follow the timeout
+        return -command.arity - 1
     if not isinstance(command.cross, PerStream):
         return 1 if command.keys[0].count_at else len(args) - 1
     while at + 1 < len(args):

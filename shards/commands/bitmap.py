@@ -64,6 +64,17 @@ def bitpos() -> None:
 
 
 @command(
+    "BITRANGEINTARRAY",
+    arity=-4,
+    flags=F.READONLY,
+    keys=READ,
+)
+@native_only
+def bitrangeintarray() -> None:
+    """Return the offsets of the set, or clear, bits in a range. O(N+M) for N bytes and M bits."""
+
+
+@command(
     "BITOP",
     arity=-4,
     flags=F.WRITE | F.DENYOOM,

@@ -9,7 +9,7 @@ from libc.string cimport memcpy, memset, strlen
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport unlikely
 from protocol.numbers cimport parse_int64
-from protocol.reply cimport reply_header, reply_integer, reply_null
+from protocol.reply cimport insert_header, reply_header, reply_integer, reply_null
 from shards.kernels.bits cimport (
     OPERATION_AND, OPERATION_NOT, OPERATION_OR, OPERATION_XOR, WINDOW_BYTES, Operation, combine_in,
     count_bits, find_bit, integer_in, integer_into,
@@ -42,6 +42,7 @@ cdef extern from "<string.h>" nogil:
 
 cdef enum:
     WIDTH_MAX = 64
+    OFFSETS_MAX = 1 << 24           # in a reply, which can be a hundred times the bitmap's size
 
 cdef enum FieldKind:
     FIELD_GET = 0
@@ -164,12 +165,12 @@ cdef bint refuses_range(const Argv *argv, uint32_t at, Buffer *out) noexcept:
     cdef int unit
     if count == 0 or not REPORTED.has_74:
         return False
-    if count > 3 or (count == 1 and is_count):
+    if count > 3:
         fail_syntax(out)
         return True
     return not (
         read_integer(&argv.args[at], &number, out)
-        and (not is_count or read_integer(&argv.args[at + 1], &number, out))
+        and (not is_count or count < 2 or read_integer(&argv.args[at + 1], &number, out))
         and (count < 3 or read_unit(&argv.args[at + 2], &unit, out))
         and (is_count or count < 2 or read_integer(&argv.args[at + 1], &number, out)))
 
@@ -190,10 +191,10 @@ cdef int bitcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if unlikely(entry_type(entry) != TYPE_STRING):
         return reply_wrong_type(out)
     data = entry_string(store_read_part(shard.store, &argv.key, entry), scratch, &n)
-    if argv.argc == 3 or argv.argc > 5:
+    if argv.argc > 5:
         return fail_syntax(out)
-    if argv.argc > 3 and not (
-            read_integer(&argv.args[2], &start, out) and read_integer(&argv.args[3], &end, out)):
+    if ((argv.argc > 2 and not read_integer(&argv.args[2], &start, out))
+            or (argv.argc > 3 and not read_integer(&argv.args[3], &end, out))):
         return NATIVE_DONE
     # Before they are resolved: in the wrong order, both could end up at 0.
     cdef bint is_empty = start < 0 and end < 0 and start > end
@@ -240,6 +241,48 @@ cdef int bitpos(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         if position < 0 and not bit and argv.argc < 5:
             position = end + 1
     reply_integer(out, position)
+    return NATIVE_DONE
+
+
+cdef int bitrangeintarray(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef int64_t start, end, limit = INT64_MAX, count = 0
+    cdef int unit = 8
+    cdef bint bit = True
+    cdef uint32_t at = 4
+    cdef char scratch[24]
+    cdef const char *data = NULL
+    cdef size_t n = 0, begun = out.used
+    if not (read_integer(&argv.args[2], &start, out) and read_integer(&argv.args[3], &end, out)):
+        return NATIVE_DONE
+    while at < argv.argc:
+        if is_word(&argv.args[at], b"zeros", 5):
+            bit = False
+        elif at + 1 < argv.argc and is_word(&argv.args[at], b"limit", 5):
+            at += 1
+            if not read_integer(&argv.args[at], &limit, out):
+                return NATIVE_DONE
+            if limit < 0:
+                return fail(out, b"ERR LIMIT can't be negative")
+        elif not read_unit(&argv.args[at], &unit, out):
+            return NATIVE_DONE
+        at += 1
+    cdef Entry *entry = store_read(shard.store, &argv.key, True)
+    if entry != NULL:
+        if unlikely(entry_type(entry) != TYPE_STRING):
+            return reply_wrong_type(out)
+        data = entry_string(store_read_part(shard.store, &argv.key, entry), scratch, &n)
+    if limit and not end < start < 0 and bit_range(n, unit, &start, &end):
+        while start <= end and (start := find_bit(
+                <const uint8_t *>data, bit, <uint64_t>start, <uint64_t>end)) >= 0:
+            count += 1
+            if count > OFFSETS_MAX:
+                out.used = begun
+                return fail(out, b"ERR too many offsets: use LIMIT or a smaller range")
+            reply_integer(out, start)
+            if count == limit:      # with BYTE, the rest of this byte still belongs to the reply
+                end = start | (unit - 1)
+            start += 1
+    insert_header(out, begun, count)
     return NATIVE_DONE
 
 
@@ -580,6 +623,7 @@ def register(NativeLane lane):
     lane.add("GETBIT", getbit)
     lane.add("BITCOUNT", bitcount)
     lane.add("BITPOS", bitpos)
+    lane.add("BITRANGEINTARRAY", bitrangeintarray)
     add_with_context(lane, "BITOP", bitop)
     lane.add("BITFIELD", bitfield)
     lane.add("BITFIELD_RO", bitfield_ro)

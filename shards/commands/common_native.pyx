@@ -30,6 +30,7 @@ cdef int wait_for(Shard *shard, uint32_t first, uint32_t end, Wanted wants,
                   int64_t deadline_ms) noexcept nogil:
     shard.block.wants = wants
     shard.block.on_removal = False
+    shard.block.length_min = 0
     shard.block.first = first
     shard.block.end = end
     shard.block.deadline_ms = deadline_ms

@@ -14,6 +14,7 @@ from protocol.errors import (
     SYNTAX,
     CommandError,
     unknown_subcommand,
+    wrong_count,
 )
 from protocol.glob import matching
 from protocol.introspection.help import help_reply
@@ -208,22 +209,31 @@ def copy(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command(
     "MOVE",
     arity=3,
+    extended=True,
     flags=F.WRITE | F.FAST,
-    verbatim=True,
     keys=Keys(1, flags="RW access update"),
     cross=Stepwise(),
 )
 def move(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Move a key to another database, unless it already exists there. O(1)."""
+    """Move a key to another database. If it exists there, this needs REPLACE. O(1)."""
+    replaces = len(args) > 3
+    if replaces and [*map(word, args[3:])] != [b"REPLACE"]:
+        raise wrong_count(b"move")
     if ctx.cluster:
         raise CommandError(NOT_IN_CLUSTER % b"MOVE")
     key, database = args[1], database_number(args[2], ctx.databases)
     if database == ctx.database:
         raise CommandError(SAME_OBJECT)
-    if not ctx.exists(key, write=True) or ctx.exists(key, database=database, write=True):
+    if not ctx.exists(key, write=True):
         reply.integer(0)
         return
+    if ctx.exists(key, database=database, write=True):
+        if not replaces:
+            reply.integer(0)
+            return
+        ctx.propagate([b"DEL", key], database)  # Redis has no REPLACE
     ctx.move(key, database)
+    ctx.propagate(args[:3])
     ctx.changed(key, b"move_from")
     ctx.notify(key, b"move_to", database)
     reply.integer(1)
@@ -651,7 +661,7 @@ def references(ctx: Context, encoding: bytes | None, text: bytes | None) -> int:
     """
     if encoding != b"int":
         return 1
-    if ctx.settings.maxmemory_policy.endswith((b"-lru", b"-lfu", b"-density")):
+    if ctx.settings.maxmemory_policy.endswith((b"-lru", b"-lrm", b"-lfu", b"-density")):
         return 1
     value = parse_int64(text or b"")
     return SHARED_REFERENCES if value is not None and 0 <= value < SHARED_INTEGERS else 1

@@ -109,13 +109,16 @@ cdef bint begin(const Arg *cursor, Scan *scan, Buffer *out) noexcept nogil:
     return False
 
 
-cdef bint read_options(const Argv *argv, Scan *scan, bint has_key, bint is_hash) noexcept nogil:
+cdef bint read_options(const Argv *argv, Scan *scan, Step step) noexcept nogil:
+    """`step` is NULL for SCAN."""
+    cdef bint has_key = step != NULL
     cdef uint32_t at = 3 if has_key else 2
     cdef const Arg *word
     while at < argv.argc:
         word = &argv.args[at]
         at += 1
-        if is_hash and is_word(word, b"novalues", 8):
+        if (step == step_hash and is_word(word, b"novalues", 8)) or (
+                step == step_zset and is_word(word, b"noscores", 8)):
             scan.without_values = True
             continue
         if is_word(word, b"novalues", 8) and has_74():
@@ -173,7 +176,7 @@ cdef int run(const Argv *argv, Scan *scan, const void *collection, Step step) no
     if collection == NULL:
         buffer_append(out, b"*2\r\n$1\r\n0\r\n*0\r\n", 15)
         return NATIVE_DONE
-    if not read_options(argv, scan, True, step == step_hash):
+    if not read_options(argv, scan, step):
         return NATIVE_DONE
     while True:
         scan.cursor = step(collection, scan)
@@ -241,7 +244,7 @@ cdef void visit_scored(void *context, const Leaf *leaf, uint32_t place) noexcept
     cdef char text[DOUBLE_BYTES_MAX]
     cdef size_t n
     cdef const char *member = leaf_member(leaf, place, &n)
-    if not visit(<Scan *>context, member, n):
+    if not visit(<Scan *>context, member, n) or (<Scan *>context).without_values:
         return
     if 0 < fabs(score) < 1e15 and score == <int64_t>score:
         n = <size_t>format_int64(text, <int64_t>score)
@@ -260,7 +263,7 @@ cdef uint64_t step_zset(const void *collection, Scan *scan) noexcept nogil:
     cdef bint more = sorted_seek_rank(set, 0, &cursor)
     while more:
         sorted_item(&cursor, &item)
-        if visit(scan, item.member, item.length):
+        if visit(scan, item.member, item.length) and not scan.without_values:
             write(scan, text, <size_t>format_double(text, item.score))
         more = sorted_step(&cursor, False)
     return 0
@@ -350,7 +353,7 @@ cdef int scan_keys(Shard *shard, const Argv *argv, Buffer *out, bint is_partial)
     cdef Entry *entry
     cdef const char *name
     cdef size_t n
-    if not (begin(&argv.args[1], &scan, out) and read_options(argv, &scan, False, False)):
+    if not (begin(&argv.args[1], &scan, out) and read_options(argv, &scan, NULL)):
         return NATIVE_DONE
     memset(&page, 0, sizeof(page))
     page.keys.pool = shard.store.scratch.pool

@@ -250,6 +250,30 @@ def sdiffstore() -> None:
     """Store the first set minus the others. O(N) for N members in total."""
 
 
+@command(
+    "SUNIONCARD",
+    arity=-3,
+    flags=F.READONLY,
+    keys=Keys(2, count_at=1, flags="RO access"),
+    cross=Compute(reduce=reductions.set_count),
+)
+@native_only
+def sunioncard() -> None:
+    """Return the size of a union, or with APPROX an estimate. O(N) for N members in total."""
+
+
+@command(
+    "SDIFFCARD",
+    arity=-3,
+    flags=F.READONLY,
+    keys=Keys(2, count_at=1, flags="RO access"),
+    cross=replace(SUBTRACTS, reduce=partial(reductions.set_count, keeps_first=True)),
+)
+@native_only
+def sdiffcard() -> None:
+    """Return the size of the first set minus the others. O(N) for N members in total."""
+
+
 # Iterating
 
 

@@ -1,4 +1,4 @@
-"""Native handlers of the commands that set.py declares, except SSCAN."""
+"""Native handlers of the commands that set.py declares, except SSCAN and the counts."""
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport strlen
@@ -8,8 +8,8 @@ from protocol.native cimport likely, unlikely
 from protocol.reply cimport (
     reply_bulk, reply_bulk_integer, reply_header, reply_integer, reply_null,
 )
-from shards.commands.arguments_native cimport fail, fail_syntax, read_at_least, read_count
-from shards.commands.common_native cimport is_word, reply_wrong_type
+from shards.commands.arguments_native cimport fail_syntax, read_count
+from shards.commands.common_native cimport reply_wrong_type
 from shards.commands.drawing cimport read_draws, reply_draws
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context
@@ -351,27 +351,6 @@ cdef int sinter(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int sintercard(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef Buffer storage = Buffer(NULL, 0, 0)
-    cdef int64_t count, limit = 0
-    cdef uint32_t i
-    if not read_at_least(&argv.args[1], 1, &count, out, b"ERR numkeys should be greater than 0"):
-        return NATIVE_DONE
-    if count > <int64_t>argv.argc - 2:
-        return fail(out, b"ERR Number of keys can't be greater than number of args")
-    for i in range(2 + <uint32_t>count, argv.argc, 2):
-        if i + 1 == argv.argc or not is_word(&argv.args[i], b"limit", 5):
-            return fail_syntax(out)
-        if not read_at_least(&argv.args[i + 1], 0, &limit, out, b"ERR LIMIT can't be negative"):
-            return NATIVE_DONE
-    cdef Set *sets = open_sets(shard, &argv.args[2], <uint32_t>count, &storage, out)
-    if sets != NULL:
-        reply_integer(
-            out, <int64_t>set_visit_common(sets, <size_t>count, <uint64_t>limit, NULL, NULL))
-    buffer_free(&storage)
-    return NATIVE_DONE
-
-
 cdef bint combine(Shard *shard, const Argv *argv, uint32_t first, Operation operation, Set *result,
                   Buffer *out) noexcept:
     """Make a new set of those from argument `first` on. False after an error."""
@@ -452,7 +431,6 @@ def register(NativeLane lane):
     lane.add("SPOP", spop)
     add_with_context(lane, "SRANDMEMBER", srandmember)
     lane.add("SMOVE", smove)
-    lane.add("SINTERCARD", sintercard)
     lane.add("SUNION", sunion)
     lane.add("SDIFF", sdiff)
     lane.add("SUNIONSTORE", sunionstore)

@@ -13,6 +13,7 @@ from protocol.reply cimport (
     insert_header, reply_bulk, reply_bulk_integer, reply_header, reply_integer, reply_null,
     reply_null_array,
 )
+from shards.arguments.read_limits cimport is_within
 from shards.commands.arguments_native cimport integer_from
 from shards.commands.common_native cimport NEVER_WAITS, is_word, wait_for
 from shards.commands.stream_access cimport (
@@ -58,10 +59,15 @@ cdef struct Reading:                # the arguments of XREAD and XREADGROUP
     uint32_t keys_at
     uint32_t streams                # so many keys, then so many IDs
     uint64_t count                  # per stream
+    uint64_t entries_max            # MAXCOUNT, for all streams
+    uint64_t bytes_max              # MAXSIZE
     const Arg *group                # NULL for XREAD; the consumer follows it
     bint no_ack
     int64_t deadline_ms             # 0: none; NEVER_WAITS without BLOCK
     int64_t idle_ms                 # -1 without CLAIM
+    bint is_preview                 # it changes nothing
+    uint64_t entries                # in the reply so far
+    size_t start                    # the reply's size is the buffer's beyond this
 
 cdef struct Source:                 # one of their streams
     Key key
@@ -119,6 +125,13 @@ cdef int64_t deadline_from(const Arg *arg, int64_t now_ms) except -1:
     return timeout_ms + now_ms if timeout_ms else 0
 
 
+cdef uint64_t limit_from(const Arg *arg, const char *option) except 0:
+    cdef int64_t limit = integer_from(arg, NULL)
+    if limit <= 0:
+        raise CommandError(b"ERR %s must be a positive integer" % option)
+    return <uint64_t>limit
+
+
 cdef int require_grouped(bint grouped, const char *option) except -1:
     if not grouped:
         raise CommandError(ONLY_IN_GROUP % option)
@@ -130,8 +143,9 @@ cdef int parse_reading(const Shard *shard, const Argv *argv, bint grouped,
     cdef const Arg *arg
     cdef uint32_t at = 1, more
     cdef int64_t count = 0
-    reading[0] = Reading(keys_at=0, streams=0, count=0, group=NULL, no_ack=False,
-                         deadline_ms=NEVER_WAITS, idle_ms=-1)
+    reading[0] = Reading(
+        keys_at=0, streams=0, count=0, entries_max=UINT64_MAX, bytes_max=UINT64_MAX, group=NULL,
+        no_ack=False, deadline_ms=NEVER_WAITS, idle_ms=-1, is_preview=False, entries=0, start=0)
     while at < argv.argc and not reading.streams:
         arg = &argv.args[at]
         more = argv.argc - 1 - at
@@ -143,6 +157,12 @@ cdef int parse_reading(const Shard *shard, const Argv *argv, bint grouped,
             reading.streams = more // 2
         elif more and is_word(arg, b"count", 5):
             count = integer_from(arg + 1, NULL)
+            at += 2
+        elif more and is_word(arg, b"maxcount", 8):
+            reading.entries_max = limit_from(arg + 1, b"MAXCOUNT")
+            at += 2
+        elif more and is_word(arg, b"maxsize", 7):
+            reading.bytes_max = limit_from(arg + 1, b"MAXSIZE")
             at += 2
         elif more > 1 and is_word(arg, b"group", 5):
             require_grouped(grouped, b"GROUP")
@@ -168,6 +188,8 @@ cdef int parse_reading(const Shard *shard, const Argv *argv, bint grouped,
         raise CommandError(SYNTAX)
     if grouped and reading.group == NULL:
         raise CommandError(b"ERR Missing GROUP option for XREADGROUP")
+    if count > 0 and <uint64_t>count > reading.entries_max:
+        raise CommandError(b"ERR MAXCOUNT must be greater than or equal to COUNT")
     reading.count = <uint64_t>count if count > 0 else UINT64_MAX
     return 0
 
@@ -200,16 +222,28 @@ cdef int open_source(Shard *shard, const Argv *argv, const Reading *reading, uin
     return 0
 
 
+cdef inline bint has_room(const Reading *reading, const Buffer *out) noexcept nogil:
+    return is_within(
+        reading.entries, out.used - reading.start, reading.entries_max, reading.bytes_max)
+
+
+cdef inline bint may_send(const Reading *reading, uint64_t sent, const Buffer *out) noexcept nogil:
+    """Whether another entry may follow the `sent` of this stream."""
+    return sent < reading.count and has_room(reading, out)
+
+
 cdef void reply_key(const Shard *shard, const Source *source, Buffer *out) noexcept nogil:
     if shard.resp == 2:
         reply_header(out, c"*", 2)
     reply_bulk(out, source.key.data, source.key.length)
 
 
-cdef bint serve_reader(Shard *shard, const Reading *reading, const Source *source,
+cdef bint serve_reader(Shard *shard, Reading *reading, const Source *source,
                        Buffer *out) noexcept nogil:
     """Reply with one stream of an XREAD. False: it has nothing to return."""
     cdef Id top, low = source.after
+    cdef StreamCursor entry
+    cdef uint64_t sent = 0
     if source.stream == NULL or not stream_top(source.stream, &top):
         return False
     if is_sign(source.position, c"+"):
@@ -217,7 +251,13 @@ cdef bint serve_reader(Shard *shard, const Reading *reading, const Source *sourc
     elif not id_increment(&low) or id_compare(low, top) > 0:
         return False
     reply_key(shard, source, out)
-    reply_entries(out, source.stream, low, HIGHEST, reading.count, False)
+    cdef size_t start = out.used
+    stream_seek(source.stream, low, HIGHEST, False, &entry)
+    while may_send(reading, sent, out) and stream_next(&entry):
+        reply_entry(out, &entry)
+        sent += 1
+        reading.entries += 1
+    insert_header(out, start, <int64_t>sent)
     return True
 
 
@@ -230,10 +270,12 @@ cdef void see_consumer(Shard *shard, const Reading *reading, Source *source,
                        bint claims) noexcept nogil:
     """Find or create the consumer. Its creation is logged, unless a logged claim implies it."""
     cdef const Arg *name = reading.group + 1
+    source.consumer = group_consumer(source.group, name.data, name.length)
+    if reading.is_preview:
+        return
     store_changing(shard.store, &source.key)
     log_nothing(shard.store)
     source.pool = store_pool(shard.store, source.key.database)
-    source.consumer = group_consumer(source.group, name.data, name.length)
     if source.consumer == NULL:
         source.consumer = stream_add_consumer(
             source.pool, source.stream, source.group, name.data, name.length,
@@ -280,37 +322,49 @@ cdef void reply_claimed(Buffer *out, const StreamCursor *entry, int64_t idle_ms,
     reply_integer(out, <int64_t>deliveries)
 
 
-cdef int64_t deliver_idle(Shard *shard, Source *source, list idle, Buffer *out) except -1:
-    """Claim the entries that `idlest` has found. Each `deliver` returns how many it replied."""
+cdef int64_t deliver_idle(Shard *shard, Reading *reading, Source *source, list idle,
+                          Buffer *out) except -1:
+    """Claim the entries that `idlest` has found. Each `deliver` returns the entries replied."""
     cdef StreamCursor entry
     cdef Id id
+    cdef uint64_t sent = 0
     for delivered_ms, (ms, sequence), deliveries in idle:
+        if not may_send(reading, sent, out):
+            break
         id = Id(ms, sequence)
-        claim(shard, source, id, min(deliveries + 1, INT64_MAX))
+        if not reading.is_preview:
+            claim(shard, source, id, min(deliveries + 1, INT64_MAX))
         stream_seek(source.stream, id, id, False, &entry)
         stream_next(&entry)
         reply_claimed(out, &entry, min(wall_ms(shard.store) - delivered_ms, INT64_MAX), deliveries)
-    shard_changed(shard, &source.key, EVENT_GROUP_STATE, len(idle))
-    return len(idle)
+        sent += 1
+        reading.entries += 1
+    shard_changed(shard, &source.key, EVENT_GROUP_STATE, 0 if reading.is_preview else sent)
+    return <int64_t>sent
 
 
-cdef uint64_t deliver_new(Shard *shard, const Reading *reading, Source *source, uint64_t count,
+cdef uint64_t deliver_new(Shard *shard, Reading *reading, Source *source, uint64_t sent,
                           Buffer *out) noexcept:
+    """`sent` entries of this stream are in the reply already, and count towards the result."""
     cdef StreamCursor entry
-    cdef uint64_t sent = 0
     cdef Id low = source.group.last_id
     id_increment(&low)
     stream_seek(source.stream, low, HIGHEST, False, &entry)
-    before_group(source.pool, source.stream, source.group)
-    while sent < count and stream_next(&entry):
-        group_advance(source.stream, source.group, entry.id)
+    if not reading.is_preview:
+        before_group(source.pool, source.stream, source.group)
+    while may_send(reading, sent, out) and stream_next(&entry):
         if reading.idle_ms < 0:
             reply_entry(out, &entry)
         else:
             reply_claimed(out, &entry, 0, 0)
-        if not reading.no_ack:
-            claim(shard, source, entry.id, 1)
         sent += 1
+        reading.entries += 1
+        if not reading.is_preview:
+            group_advance(source.stream, source.group, entry.id)
+            if not reading.no_ack:
+                claim(shard, source, entry.id, 1)
+    if reading.is_preview:
+        return sent
     if shard_logs(shard) and (reading.no_ack or REPORTED.has_74):   # XCLAIM lacks entries-read
         shard_log(shard, 7, b"XGROUP", 6)
         log_argument(shard.store, b"SETID", 5)
@@ -322,30 +376,35 @@ cdef uint64_t deliver_new(Shard *shard, const Reading *reading, Source *source, 
     return sent
 
 
-cdef uint64_t deliver_history(Shard *shard, Source *source, uint64_t count, Buffer *out) noexcept:
+cdef uint64_t deliver_history(Shard *shard, Reading *reading, Source *source,
+                              Buffer *out) noexcept:
     """The consumer's pending entries; a deleted one is null. As in Redis, this is not logged."""
     cdef StreamCursor entry
     cdef IdCursor cursor
     cdef Pending *pending
     cdef Id id = source.after
     cdef uint64_t sent = 0
-    cdef bint more = id_increment(&id) and idtree_seek(
+    cdef bint more = source.consumer != NULL and id_increment(&id) and idtree_seek(
         &source.consumer.pending, id, SEEK_GREATER_OR_EQUAL, &cursor)
-    while more and sent < count:
+    while more and may_send(reading, sent, out):
         id = idcursor_entry(&cursor).id
         pending = <Pending *>idcursor_entry(&cursor).value
         stream_seek(source.stream, id, id, False, &entry)
         if stream_next(&entry):
             reply_entry(out, &entry)
-            before_pending(source.pool, source.stream, source.group, id)
-            pending.delivered_ms = wall_ms(shard.store)
-            pending.deliveries += 1
+            if not reading.is_preview:
+                before_pending(source.pool, source.stream, source.group, id)
+                pending.delivered_ms = wall_ms(shard.store)
+                pending.deliveries += 1
         else:
             reply_header(out, c"*", 2)
             reply_id(out, id)
             reply_null_array(out, shard.resp)
         sent += 1
+        reading.entries += 1
         more = idcursor_next(&cursor)
+    if reading.is_preview:
+        return sent
     if REPORTED.has_74:             # not counted, but a slot move needs the new delivery counts
         shard_notify(shard, &source.key, EVENT_GROUP_STATE)
     else:
@@ -353,7 +412,7 @@ cdef uint64_t deliver_history(Shard *shard, Source *source, uint64_t count, Buff
     return sent
 
 
-cdef bint serve_group(Context ctx, Shard *shard, const Reading *reading, Source *source,
+cdef bint serve_group(Context ctx, Shard *shard, Reading *reading, Source *source,
                       Buffer *out) except -1:
     """Reply with one stream of an XREADGROUP. False: it has nothing to return."""
     cdef Id top
@@ -364,20 +423,24 @@ cdef bint serve_group(Context ctx, Shard *shard, const Reading *reading, Source 
     cdef uint64_t sent = 0
     if reading.idle_ms >= 0 and not is_history:
         view, group = view_of(ctx.keyspace, &source.key), arg_bytes(reading.group)
-        idle = idlest(view, group, ctx.now_ms - reading.idle_ms, reading.count)
+        idle = idlest(
+            view, group, ctx.now_ms - reading.idle_ms, min(reading.count, reading.entries_max))
         if not (has_new or idle) and reading.deadline_ms != NEVER_WAITS:
             watch(ctx, view.name, group, reading.idle_ms)
-    see_consumer(shard, reading, source, (has_new or bool(idle)) and not reading.no_ack)
-    if not (is_history or has_new or idle):
+    cdef bint is_served = is_history or has_new or bool(idle)
+    if is_served:
+        reply_key(shard, source, out)
+    see_consumer(shard, reading, source,
+                 is_served and not (is_history or reading.no_ack) and has_room(reading, out))
+    if not is_served:
         return False
-    reply_key(shard, source, out)
     cdef size_t start = out.used
     if is_history:
-        sent = deliver_history(shard, source, reading.count, out)
+        sent = deliver_history(shard, reading, source, out)
     elif idle:
-        sent = <uint64_t>deliver_idle(shard, source, idle, out)
-    if has_new and sent < reading.count:
-        sent += deliver_new(shard, reading, source, reading.count - sent, out)
+        sent = <uint64_t>deliver_idle(shard, reading, source, idle, out)
+    if has_new and may_send(reading, sent, out):
+        sent = deliver_new(shard, reading, source, sent, out)
     insert_header(out, start, <int64_t>sent)
     return True
 
@@ -400,21 +463,27 @@ cdef list with_last_ids(Context ctx, Shard *shard, const Argv *argv, const Readi
 
 
 cdef int read_streams(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
-                      bint grouped) except -1:
+                      bint grouped, bint is_preview=False) except -1:
     cdef Reading reading
     cdef Source source
     cdef size_t start = out.used
     cdef uint32_t i, served = 0
     parse_reading(shard, argv, grouped, &reading)
+    reading.start = start
+    if is_preview:
+        reading.is_preview, reading.deadline_ms = True, NEVER_WAITS
     # Like Redis, validate every stream before serving any, and count both lookups.
     for i in range(reading.streams):
         open_source(shard, argv, &reading, i, &source)
     for i in range(reading.streams):
+        if not has_room(&reading, out):
+            break
         if reading.streams > 1:
             open_source(shard, argv, &reading, i, &source)
         else:                       # it is still open, and the header is known in advance
             open_stream(shard, &source.key, False)
             buffer_append(out, b"*1\r\n", 4)
+            reading.start = out.used
         if grouped:
             served += serve_group(ctx, shard, &reading, &source, out)
         else:
@@ -442,6 +511,13 @@ cdef int xread(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
 
 cdef int xreadgroup(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     return read_streams(ctx, shard, argv, out, True)
+
+
+cdef int xpreview(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Argv read = argv[0]
+    read.args += 2
+    read.argc -= 2
+    return read_streams(ctx, shard, &read, out, True, True)
 
 
 # A shard's part of a blocking read on several shards; see shards/commands/waiting.py
@@ -631,6 +707,7 @@ def register(NativeLane lane):
     add_with_context(lane, "XREVRANGE", xrevrange)
     add_with_context(lane, "XREAD", xread)
     add_with_context(lane, "XREADGROUP", xreadgroup)
+    add_with_context(lane, "SHARDIS.XPREVIEW", xpreview)
     add_with_context(lane, "SHARDIS.XPEEK", xpeek)
     add_with_context(lane, "SHARDIS.XBLOCK", xblock)
     add_with_context(lane, "SHARDIS.XBLOCKGROUP", xblock)

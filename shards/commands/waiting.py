@@ -24,7 +24,9 @@ WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # as in shards.lane.hand
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add a blocked client to the wait queues of its keys, unless one of them exists. O(keys)
 
-        SHARDIS.BLOCK list|zset|stream terms key [key ...]
+        SHARDIS.BLOCK list[:length]|zset|stream terms key [key ...]
+
+    A list that is shorter than `length` does not wake the client.
 
     `terms` is "", or a description of the client's command that lets this shard serve the client
     itself when data arrives (the `Terms` struct in actors/ipc/delegations). The reply is:
@@ -36,9 +38,7 @@ def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
     transaction, serving, keys = ctx.transaction, ctx.serving, args[3:]
     exists = serving.has_any(ctx.database, keys)
     if not exists:
-        serving.register(
-            transaction.id, transaction.link, ctx.database, WANTED[args[1]], None, keys
-        )
+        register(ctx, transaction.id, ctx.database, [args[1], b"KEYS", *keys])
     serving.delegates.add_waiter(transaction.id, ctx.database, args[2], not exists)
     has_line = exists and len(keys) == 1 and serving.is_awaited(ctx.database, keys[0])
     reply.integer(2 if has_line else exists)
@@ -56,6 +56,17 @@ def xpeek() -> None:
 
     For XREAD, that string has the IDs to wait after, separated by spaces, with each `$` replaced by
     the stream's last ID. For XREADGROUP, it is empty.
+    """
+
+
+@command("SHARDIS.XPREVIEW", arity=-9, flags=FLAGS, keys=Keys(1, flags="RO ACCESS"))
+@native_only
+def xpreview() -> None:
+    """Reply as an XREADGROUP of one stream would, but do not block or change anything.
+
+        SHARDIS.XPREVIEW key XREADGROUP arg [arg ...]
+
+    This lets a worker divide MAXCOUNT and MAXSIZE among streams on several shards.
     """
 
 
@@ -123,21 +134,19 @@ def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add a blocked client to the wait queues of keys that its transaction has locked. O(keys)
 
-    Arguments: the type that the client waits for; optionally GROUP and a consumer group; then the
-    word KEYS and the keys.
+    Arguments: the type that the client waits for, as in SHARDIS.BLOCK; optionally GROUP and a
+    consumer group; then the word KEYS and the keys.
     """
-    ctx.serving.register(ctx.transaction.id, ctx.transaction.link, ctx.database, *awaited(args[1:]))
+    register(ctx, ctx.transaction.id, ctx.database, args[1:])
     reply.ok()
 
 
-def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
-    """Parse SHARDIS.WAIT's arguments into (key type, consumer group or None, keys).
-
-    The key type is what the blocked client waits for: 1 for a list, 2 for a sorted set, 3 for a
-    stream.
-    """
-    wants = WANTED[args[0]]
-    return (wants, args[2], args[4:]) if args[1] == b"GROUP" else (wants, None, args[2:])
+def register(ctx: Context, id: int, database: int, args: list[bytes], since_ns: int = 0) -> None:
+    """Queue the client that transaction `id` stands for. `args` are those of SHARDIS.WAIT."""
+    kind, _, length = args[0].partition(b":")
+    group, keys = (args[2], args[4:]) if args[1] == b"GROUP" else (None, args[2:])
+    link = ctx.transaction.link
+    ctx.serving.register(id, link, database, WANTED[kind], group, keys, since_ns, int(length or 0))
 
 
 @command("SHARDIS.REQUEUE", arity=-7, flags=FLAGS)
@@ -151,7 +160,7 @@ def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
     SHARDIS.WAIT. O(keys + later waiters)
     """
     id, database, since_ns = map(int, args[1:4])
-    ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
+    register(ctx, id, database, args[4:], since_ns)
     reply.ok()
 
 

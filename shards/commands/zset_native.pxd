@@ -1,9 +1,9 @@
-"""What zset_algebra_native shares with the single-key handlers of sorted sets."""
+"""What other families share with the single-key handlers of sorted sets."""
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
-from shards.lane.handler cimport Argv
+from shards.lane.handler cimport Arg, Argv
 from shards.types.scoretree cimport ZsetRange
 from shards.types.zset cimport SortedCursor, SortedSet
 
@@ -24,6 +24,9 @@ cdef struct RangeQuery:         # the arguments of any form of ZRANGE
     int64_t limit               # negative: none
 
 cdef void reply_double(Buffer *out, int resp, double value) noexcept nogil
+# Parse the ends of a range. False after an error reply.
+cdef bint read_range(const Arg *minimum, const Arg *maximum, RangeBy by, ZsetRange *range,
+                     Buffer *out) noexcept nogil
 # `at` is the index of the range's start. False after an error reply.
 cdef bint read_query(const Argv *argv, uint32_t at, RangeBy by, bint backwards, bint stores,
                      RangeQuery *query, Buffer *out) noexcept nogil

@@ -117,6 +117,7 @@ cdef struct Store:
     int64_t position            # of the last run admitted (actors/ipc/rounds)
     uint64_t random_state[2]
     bint lfu                    # maxmemory-policy is an LFU one
+    bint lrm                    # it is an LRM one: opening a key leaves its clock alone
     uint32_t lfu_log_factor
     uint32_t lfu_decay_minutes
     uint32_t snapshot_epoch     # 0..3, compared with an entry's epoch bits (persistence)

@@ -438,7 +438,7 @@ cdef inline void note_use(const Store *store, Entry *entry) noexcept nogil:
 
 
 cdef void store_touch(Store *store, Entry *entry) noexcept nogil:
-    if unlikely(store.no_touch):
+    if unlikely(store.no_touch or store.lrm):
         return
     if unlikely(store.lfu):
         lfu_count(store, entry)

@@ -48,6 +48,15 @@ cdef enum:                      # bits of Consumer.wants that modify LISTEN_RECO
     LISTEN_REPLICAS = 1 << 8
     LISTEN_PUBLISHED = 1 << 9   # PUBLISH and SPUBLISH are replicated
 
+cdef enum:                      # with LISTEN_CHANGED and LISTEN_REMOVED
+    LISTEN_OVERWRITES = 1 << 11     # raise EVENT_OVERWRITTEN and EVENT_TYPE_CHANGED
+
+cdef struct Replaced:           # the last key that lost its value, until that key's next event
+    bint exists
+    uint8_t type                # of the old value
+    uint32_t database           # physical
+    uint64_t hash
+
 cdef struct Record:
     uint64_t transaction        # its number, or 0
     int64_t time_ns             # monotonic
@@ -91,6 +100,7 @@ cdef struct EffectsState:
     uint8_t logging             # CommandLogging
     uint64_t changes_before
     bint said                   # the handler has said what is to be logged
+    Replaced replaced           # only with LISTEN_OVERWRITES
     # the record under construction
     Buffer log                  # MULTI, then the commands
     bint tagged                 # some may start with their `excluded` instead of "*"

@@ -10,20 +10,25 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, DEBUG, clock_ns, fatal, unlikely
 from protocol.numbers cimport format_int64
 from protocol.table cimport LOG_APART, LOG_VERBATIM
-from shards.keyspace.entry cimport Entry
+from shards.keyspace.entry cimport Entry, entry_type
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
     LISTEN_BEFORE, LISTEN_CHANGED, LISTEN_COMMANDS, LISTEN_LENT, LISTEN_RECORDS, LISTEN_REMOVED,
-    REMOVED_EVICTED, REMOVED_EXPIRED, Key, RemoveReason, Store, store_hook_nodes,
+    REMOVED_DELETED, REMOVED_EVICTED, REMOVED_EXPIRED, REMOVED_OVERWRITTEN, Key, RemoveReason,
+    Store, store_find, store_hook_nodes, store_is_expired,
 )
 from shards.lane.channels cimport Channels
 from shards.lane.deletions cimport (
     LAZY_ALL, LAZY_EVICTION, LAZY_EXPIRE, LAZY_SERVER_DEL, deletion_name,
 )
 from shards.lane.events cimport (
-    CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST,
-    CLASS_NEW, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET, EVENT_COUNT, EVENT_EVICTED,
-    EVENT_EXPIRED, EVENT_GROUP_STATE, EVENT_KEY_MISS, EVENT_NEW, EVENT_NONE, Event, EventClass,
+    CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST, CLASS_NEW,
+    CLASS_OVERWRITTEN, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_TYPE_CHANGED, CLASS_ZSET,
+    EVENT_COPY_TO, EVENT_COUNT, EVENT_EVICTED, EVENT_EXPIRE, EVENT_EXPIRED, EVENT_GEORADIUSSTORE,
+    EVENT_GEOSEARCHSTORE, EVENT_GROUP_STATE, EVENT_HSET, EVENT_KEY_MISS, EVENT_MOVE_TO, EVENT_NEW,
+    EVENT_NONE, EVENT_OVERWRITTEN, EVENT_RENAME_TO, EVENT_RESTORE, EVENT_SDIFFSTORE, EVENT_SET,
+    EVENT_SINTERSTORE, EVENT_SORTSTORE, EVENT_SUNIONSTORE, EVENT_TYPE_CHANGED, EVENT_ZDIFFSTORE,
+    EVENT_ZINTERSTORE, EVENT_ZRANGESTORE, EVENT_ZUNIONSTORE, Event, EventClass,
 )
 from shards.lane.records cimport MULTI_BYTES, command_length, read_select
 from shards.lane.module_events cimport CLASS_MODULE, EVENTS_MAX
@@ -43,7 +48,8 @@ cdef list EVENTS = [
         b"del", b"expire", b"persist", b"rename_from", b"rename_to", b"move_from", b"move_to",
         b"copy_to", b"restore")),
     (b"expired", CLASS_EXPIRED), (b"evicted", CLASS_EVICTED), (b"new", CLASS_NEW),
-    (b"keymiss", CLASS_KEY_MISS),
+    (b"keymiss", CLASS_KEY_MISS), (b"overwritten", CLASS_OVERWRITTEN),
+    (b"type_changed", CLASS_TYPE_CHANGED),
     *((name, CLASS_STRING) for name in (
         b"set", b"setrange", b"append", b"incrby", b"incrbyfloat", b"setbit", b"pfadd")),
     *((name, CLASS_LIST) for name in (
@@ -151,6 +157,42 @@ cdef bint on_keep_value(void *effects, const TypeHooks *hooks, EntryEncoding enc
 
 cdef void tell_changed(Store *store, const Key *key, Event event, int64_t count) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
+    if unlikely(state.replaced.exists):
+        tell_with_overwrites(&state.replaced, store, key, event, count)
+    else:
+        tell_consumers(store, key, event, count)
+
+
+cdef void tell_with_overwrites(Replaced *replaced, Store *store, const Key *key, Event event,
+                               int64_t count) noexcept nogil:
+    """Derive `overwritten` and `type_changed`, in Redis's order, so that no handler raises them.
+
+    A key is overwritten if it has lost its value, and its next event stores a whole one. So SET and
+    RENAME overwrite, but INCRBYFLOAT and a DEL before a SET do not.
+    """
+    cdef bint follows = event in (EVENT_RENAME_TO, EVENT_COPY_TO, EVENT_MOVE_TO, EVENT_RESTORE)
+    cdef bint precedes = event in (
+        EVENT_SET, EVENT_EXPIRE,    # MSETEX raises that first
+        EVENT_HSET, EVENT_SORTSTORE, EVENT_SINTERSTORE, EVENT_SUNIONSTORE, EVENT_SDIFFSTORE,
+        EVENT_ZRANGESTORE, EVENT_ZINTERSTORE, EVENT_ZUNIONSTORE, EVENT_ZDIFFSTORE,
+        EVENT_GEOSEARCHSTORE, EVENT_GEORADIUSSTORE)
+    cdef const Entry *entry = NULL
+    if event != EVENT_NEW and key.hash == replaced.hash and key.database == replaced.database:
+        replaced.exists = False
+        if follows or precedes:
+            entry = store_find(store, key)
+    if not precedes:
+        tell_consumers(store, key, event, count)
+    if entry != NULL:
+        tell_consumers(store, key, EVENT_OVERWRITTEN, 0)
+        if entry_type(entry) != replaced.type:
+            tell_consumers(store, key, EVENT_TYPE_CHANGED, 0)
+    if precedes:
+        tell_consumers(store, key, event, count)
+
+
+cdef void tell_consumers(Store *store, const Key *key, Event event, int64_t count) noexcept nogil:
+    cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef Consumer *consumer = state.consumers
     cdef uint32_t wanted = LISTEN_LENT if is_foreign(state, key) else LISTEN_CHANGED
     while consumer != NULL:
@@ -171,12 +213,16 @@ cdef void on_removed(void *effects, Store *store, const Key *key, Entry *entry,
                      RemoveReason reason) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>effects
     cdef Consumer *consumer = state.consumers
+    if (unlikely(store.listening & LISTEN_OVERWRITES)
+            and reason in (REMOVED_OVERWRITTEN, REMOVED_DELETED)
+            and not store_is_expired(store, entry)):
+        state.replaced = Replaced(True, entry_type(entry), key.database, key.hash)
     if is_foreign(state, key):
         if reason == REMOVED_EXPIRED:
             tell_changed(store, key, EVENT_EXPIRED, 0)
         return
     while consumer != NULL:
-        if consumer.wants & LISTEN_REMOVED:
+        if consumer.wants & LISTEN_REMOVED and consumer.removed != NULL:
             consumer.removed(consumer.owner, store, key, entry, reason)
         consumer = consumer.next
     if reason == REMOVED_EXPIRED or reason == REMOVED_EVICTED:
@@ -273,7 +319,7 @@ cdef void begin_command(Store *store, uint32_t database, const char *raw, size_t
     state.raw_length = n
     state.logging = logging
     state.changes_before = store.changes
-    state.said = False
+    state.said = state.replaced.exists = False
     if state.depth > 1:
         return
     state.transaction = transaction
@@ -543,8 +589,6 @@ cdef class Listener:
         if hasattr(consumer, "record"):
             native.wants |= LISTEN_RECORDS
             native.record = py_record
-        if native.wants & LISTEN_REMOVED and native.removed == NULL:
-            native.removed = py_ignored
 
 
 cdef bytes key_bytes(const Key *key):
@@ -572,11 +616,6 @@ cdef void py_removed(void *owner, Store *store, const Key *key, Entry *entry,
                      RemoveReason reason) noexcept with gil:
     (<Listener>owner).consumer.removed(
         logical_database(store, key.database), key_bytes(key), <int>reason)
-
-
-cdef void py_ignored(void *owner, Store *store, const Key *key, Entry *entry,
-                     RemoveReason reason) noexcept nogil:
-    pass
 
 
 cdef void py_emptied(void *owner, Store *store, uint32_t database) noexcept with gil:

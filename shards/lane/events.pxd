@@ -12,6 +12,8 @@ cdef enum EventClass:           # Redis's bits; the letter is that of notify-key
     CLASS_STREAM = 1 << 10      # t
     CLASS_KEY_MISS = 1 << 11    # m
     CLASS_NEW = 1 << 14         # n
+    CLASS_OVERWRITTEN = 1 << 15     # o
+    CLASS_TYPE_CHANGED = 1 << 16    # c
 
 cdef enum Event:
     EVENT_NONE = 0              # a change that Redis counts, logs and signals, but tells nobody of
@@ -28,6 +30,8 @@ cdef enum Event:
     EVENT_EVICTED
     EVENT_NEW
     EVENT_KEY_MISS
+    EVENT_OVERWRITTEN
+    EVENT_TYPE_CHANGED
     EVENT_SET
     EVENT_SETRANGE
     EVENT_APPEND
@@ -89,4 +93,5 @@ cdef inline bint event_signals(Event event) noexcept nogil:
 
     Of what happens to a stream's groups Redis tells neither (t_stream.c).
     """
-    return event != EVENT_KEY_MISS and not EVENT_XSETID <= event <= EVENT_GROUP_STATE
+    return not (EVENT_KEY_MISS <= event <= EVENT_TYPE_CHANGED
+                or EVENT_XSETID <= event <= EVENT_GROUP_STATE)

@@ -43,6 +43,7 @@ cdef struct Block:          # how a command blocks
     uint32_t first          # its keys' places among the arguments, up to `end` - 1
     uint32_t end
     int64_t deadline_ms     # 0: none
+    uint64_t length_min     # a list that is shorter does not wake it
 
 cdef struct Shard:          # what native handlers see
     Store *store

@@ -8,14 +8,15 @@ from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport TO_CHANNEL
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
-from shards.keyspace.store cimport LISTEN_CHANGED
+from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_REMOVED
 from shards.lane.channels cimport Channels, Member
 from shards.lane.effects cimport (
-    effects_attach, effects_detach, event_class, event_name, event_named, logical_database,
+    LISTEN_OVERWRITES, effects_attach, effects_detach, event_class, event_name, event_named,
+    logical_database,
 )
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST, CLASS_NEW,
-    CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET,
+    CLASS_OVERWRITTEN, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_TYPE_CHANGED, CLASS_ZSET,
 )
 from shards.lane.module_events cimport CLASS_MODULE
 
@@ -24,7 +25,7 @@ cdef dict CLASSES = {
     "z": CLASS_ZSET, "x": CLASS_EXPIRED, "e": CLASS_EVICTED, "t": CLASS_STREAM, "d": CLASS_MODULE,
 }
 CLASSES["A"] = sum(CLASSES.values())
-CLASSES.update(m=CLASS_KEY_MISS, n=CLASS_NEW)
+CLASSES.update(m=CLASS_KEY_MISS, n=CLASS_NEW, o=CLASS_OVERWRITTEN, c=CLASS_TYPE_CHANGED)
 
 
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
@@ -47,7 +48,6 @@ cdef class KeyspaceEvents:
         memset(&self.consumer, 0, sizeof(Consumer))
         self.hook.events = <void *>self
         self.consumer.owner = &self.hook
-        self.consumer.wants = LISTEN_CHANGED
         self.consumer.changed = on_changed
 
     def __dealloc__(self):
@@ -62,6 +62,12 @@ cdef class KeyspaceEvents:
         self.hook.classes = 0
         for letter in letters:
             self.hook.classes |= <uint32_t>CLASSES.get(letter, 0)
+        if self.attached:       # what the consumer wants is read when it attaches
+            effects_detach(self.keyspace.store, &self.consumer)
+            self.attached = False
+        self.consumer.wants = LISTEN_CHANGED
+        if self.hook.classes & (CLASS_OVERWRITTEN | CLASS_TYPE_CHANGED):
+            self.consumer.wants |= LISTEN_REMOVED | LISTEN_OVERWRITES
         self.attach()
 
     def attach(self):

@@ -96,6 +96,8 @@ cdef bint has_valid_read_options(const char *raw, const Span *spans, uint32_t ar
             i += 3
         elif is_option(raw, &spans[i], b"COUNT") or is_option(raw, &spans[i], b"BLOCK"):
             i += 2
+        elif is_option(raw, &spans[i], b"MAXCOUNT") or is_option(raw, &spans[i], b"MAXSIZE"):
+            i += 2
         elif is_option(raw, &spans[i], b"CLAIM"):
             i += 2
         elif is_option(raw, &spans[i], b"NOACK"):

@@ -13,6 +13,7 @@ from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
 from shards.lane.context import Settings
+from shards.lane.lrm import ModificationClock
 from shards.modules.search.index.settings import SEARCH
 from shards.port.port import ShardPort
 from shards.process.compression import Compression
@@ -54,6 +55,7 @@ class LiveConfig:
         self.compression = compression
         self.runner = executor.runner
         self.keyspace = self.runner.keyspace
+        self.modification_clock = ModificationClock(self.keyspace)
 
     def apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
@@ -92,6 +94,7 @@ class LiveConfig:
         self.keyspace.set_limits(changes)
         self.compression.apply()
         self.keyspace.lfu = b"lfu" in self.settings.maxmemory_policy
+        self.modification_clock.enable(self.settings.maxmemory_policy.endswith(b"-lrm"))
         self._limit_memory()
         self.keyspace.lfu_log_factor = self.settings.lfu_log_factor
         self.keyspace.lfu_decay_minutes = self.settings.lfu_decay_time

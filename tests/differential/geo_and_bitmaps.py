@@ -76,7 +76,8 @@ def bitmap_command(random: Random) -> list[str]:
             return ["SETBIT", key, str(random.randrange(200)), random.choice("012")]
         case "BITCOUNT":
             ends = random.choices(INTEGERS, k=random.choice([0, 2, 2, 1]))
-            return ["BITCOUNT", key, *ends, *random.choice([[], [], ["BIT"], ["byte"], ["x"]])]
+            rest = [*ends, *random.choice([[], [], ["BIT"], ["byte"], ["x"]])]
+            return ["BITCOUNT", key, *(rest if len(rest) != 1 else ())]  # only Valkey takes one
         case "BITPOS":
             ends = random.choices(INTEGERS, k=random.randrange(3))
             return ["BITPOS", key, random.choice("012"), *ends, *random.choice([[], ["BIT"]])]

@@ -268,6 +268,8 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
         return True
     if name in TIMEOUT_AT and -len(args) <= TIMEOUT_AT[name] < len(args):
         return args[TIMEOUT_AT[name]] not in TIMEOUTS
+    if name == b"MOVE" and len(args) > 3:
+        return True  # it may have REPLACE, so MULTI queues it
     if name == b"LSET" and len(args) > 2 and is_beyond_int(args[2]):
         return True
     if name in (b"EXPIRE", b"PEXPIRE") and len(args) > 2 and {b"GT", b"LT"} & set(upper[3:]):

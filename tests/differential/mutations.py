@@ -87,4 +87,6 @@ def mutated(templates: str, seed: str, count: int) -> Iterator[tuple[bytes, ...]
             words[at : at + 1] = rng.choice(
                 [[], [word], [words[at], word], [words[at] + "\0x"], [words[at]] * 2]
             )
+        if words[0] == "BITCOUNT" and len(words) == 3:  # only Valkey takes a start without an end
+            words.append("-1")
         yield tuple(word.encode() for word in words)

@@ -34,7 +34,9 @@ def test_bit_ranges(servers):
     commands = [("SET", "string", "abc"), ("RPUSH", "list", "a")]
     for key, count in product(("string", "list", "none"), range(5)):
         for rest in product((-1, -2, "x", "BIT"), repeat=count):
-            commands += ("BITCOUNT", key, *rest), ("BITPOS", key, 1, *rest)
+            commands.append(("BITPOS", key, 1, *rest))
+            if count != 1:  # that is Valkey's form
+                commands.append(("BITCOUNT", key, *rest))
     assert_same(servers, commands)
 
 

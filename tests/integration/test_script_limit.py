@@ -424,7 +424,7 @@ def test_every_write_command_is_rolled_back(server, client):
     def state():
         return durable.digest(server), client.pipeline(commands(OTHER_READS))
 
-    def check(*words):
+    def check(*words, script=script):
         before = state()
         reply = client.call("EVAL", script, 0, *words)
         if (reply, state()) != (stopped(script), before):
@@ -452,6 +452,8 @@ def test_every_write_command_is_rolled_back(server, client):
     for kind in "BF", "CF":
         client.call(f"{kind}.ADD", kind, "item")
         check(f"{kind}.LOADCHUNK", "new", *ask(client, f"{kind}.SCANDUMP", kind, 0))
+    prepare = "redis.call('HIMPORT', 'PREPARE', 'fields', 'f')"
+    check("HIMPORT", "SET", "doc", "fields", "other", script=prepare + script)
     check("RESTORE-ASKING", "new", 0, ask(client, "DUMP", "text"))
     writes = {
         one.name for one in table if one.flags & (F.WRITE | F.NOSCRIPT | F.INTERNAL) == F.WRITE

@@ -32,6 +32,7 @@ from tests.sim.router import MovingWorld
 from tests.sim.sharers import keys_of_all_shards
 from tests.sim.world import World
 from tests.support.envelopes import RUN_MULTI
+from tests.support.latest_calls import calls_of
 from tests.support.replica_writes import cross_shard_writes
 from tests.support.resp_client import encode
 from tests.support.rollbacks import enable_scripts
@@ -161,6 +162,18 @@ def test_slots_move_between_dependent_rounds(seed: int, tmp_path: Path) -> None:
     world = MovingWorld(seed, replace(CALM, span_us=200_000), tmp_path)
     replicate(Primary(cross_shard_writes(Random(seed), 500)), seed, world)
     assert any(job.state == "done" for job in world.jobs)
+
+
+@pytest.mark.parametrize("family", ["lists", "sorted_sets"])
+def test_moves_of_several_elements_are_applied_as_redis_sends_them(family: str) -> None:
+    primary, stream = Primary([]), b""
+    for call in calls_of(family):
+        changes = primary.shard.keyspace.changes
+        if not str(call[0]).startswith("B"):
+            primary.shard.call(*call)
+        stream += encode(*call) * (primary.shard.keyspace.changes > changes)
+    primary.stream = stream
+    replicate(primary, 0)
 
 
 def test_a_queue_takes_two_waves_however_many_jobs_it_moves() -> None:

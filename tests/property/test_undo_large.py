@@ -37,6 +37,9 @@ SADD set m{n} new{m}; SREM set m{n} new{m}; SPOP set; SPOP set {few}; SMOVE set 
 LPUSH list x 12 {text}; RPUSH list {text} 3; LPUSHX list x; RPUSHX other x; LPOP list; RPOP list
 LPOP other {few}; RPOP other {few}; BLPOP list 1; BRPOP list 1; LMPOP 1 list LEFT COUNT {few}
 BLMPOP 1 1 list RIGHT; RPOPLPUSH list list; BRPOPLPUSH list other 1; LMOVE other list LEFT RIGHT
+LMOVEM list other LEFT RIGHT COUNT {few} OBO; BLMOVEM list list RIGHT LEFT 1 EXACTLY {few} BULK
+ZMOVE zset new BYSCORE {n} {m} COUNT {few}; BZMOVE zset new MAX 1
+ZMOVEMEMBER zset new MEMBERS 1 m{n}
 BLMOVE list new LEFT LEFT 1; LSET list {n} {text}; LTRIM list {few} -{few}; LREM list 0 {item}
 LREM list -2 x; LREM other -1 {item}; LINSERT list BEFORE {item} x; LINSERT list AFTER {item} {text}
 XADD stream * f {text}; XADD stream MINID {few} * g y; XTRIM stream MINID ~ 15{few} LIMIT 100
@@ -125,7 +128,7 @@ def test_every_write_command_is_covered() -> None:
         "PFMERGE",
         "PFDEBUG",
     }
-    whole_values = {"RESTORE", "RESTORE-ASKING", "MIGRATE", "FUNCTION"}
+    whole_values = {"RESTORE", "RESTORE-ASKING", "MIGRATE", "FUNCTION", "HIMPORT"}
     writes = {
         command.name.split("|")[0]
         for command in TABLE.table

@@ -29,6 +29,9 @@ CHEAP = [
     *("RPOPLPUSH L! L!", "LMOVE L! L! LEFT RIGHT", "BLMOVE L! L! LEFT RIGHT 1"),
     *("LMPOP 2 L! L! LEFT", "BLMPOP 1 2 L! L! LEFT", "ZMPOP 2 Z! Z! MIN", "BZMPOP 1 2 Z! Z! MIN"),
     *("BZPOPMIN Z! Z! 1", "BZPOPMAX Z! Z! 1", f"SMOVE S! S! {M}"),
+    *("LMOVEM L! L! LEFT RIGHT COUNT 2 OBO", "BLMOVEM L! L! LEFT RIGHT 1 EXACTLY 2 BULK"),
+    *("ZMOVE Z! Z! MAX COUNT 2", "BZMOVE Z! Z! MIN 1", f"ZMOVEMEMBER Z! Z! XX MEMBERS 1 {M}"),
+    "SDIFFCARD 3 S S! S!",
     *("SINTER S! S S!", "SINTERCARD 3 S S! S!", "SINTERSTORE S! S! S", "SINTERSTORE L S S! S!"),
     *("SDIFF S S! S!", "SDIFFSTORE S! S S!", "SUNIONSTORE S! S S"),
     *("ZINTER 3 Z! Z Z! WEIGHTS 2 3 5 WITHSCORES", "ZINTERCARD 3 Z S! Z!"),
@@ -46,7 +49,7 @@ CHEAP = [
 ]
 LINEAR = {
     *("SUNION", "ZUNION", "LCS", "PFCOUNT", "PFMERGE", "SORT_RO", "MIGRATE"),
-    *("CMS.MERGE", "TDIGEST.MERGE"),
+    *("CMS.MERGE", "TDIGEST.MERGE", "SUNIONCARD"),
 }
 """Commands that may transfer whole values, because Redis also reads their operands in full."""
 CALL = "return redis.call(unpack(ARGV))"

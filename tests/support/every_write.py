@@ -67,7 +67,8 @@ LPUSH @list a; RPUSH @list a; LPUSHX @list a; RPUSHX @list a; LPOP @list; RPOP @
 LINSERT @list BEFORE 2 a; LSET @list 1 a; LREM @list 0 1; LTRIM @list 1 2; RPOPLPUSH @list @new
 LMOVE @list @list2 LEFT RIGHT; LMPOP 2 @new @list LEFT COUNT 2; BLPOP @new @list 0.001
 BRPOP @list @list2 0.001; BLMOVE @list @new RIGHT LEFT 0.001; BRPOPLPUSH @list @list2 0.001
-BLMPOP 0.001 2 @new @list RIGHT
+BLMPOP 0.001 2 @new @list RIGHT; LMOVEM @list @list2 LEFT LEFT COUNT 3 OBO
+BLMOVEM @list @new RIGHT LEFT 0.001 EXACTLY 2 BULK
 
 SADD @set a; SREM @set 1; SMOVE @set @set2 10; ~SPOP @set 2; SADD @new a & SPOP @new
 SUNIONSTORE @new @set @set2; SINTERSTORE @volatile @set @set2; SDIFFSTORE @set @set @set2
@@ -75,6 +76,7 @@ RENAME @large @new; SUNIONSTORE @new @large @set; SINTERSTORE @new @large @large
 
 ZADD @zset 9 a; ZINCRBY @zset 0.5 a; ZREM @zset a; ZPOPMIN @zset; ZPOPMAX @zset 2
 ZMPOP 2 @new @zset MIN; BZMPOP 0.001 2 @new @zset MAX; BZPOPMIN @new @zset 0.001
+ZMOVE @zset @new BYSCORE 2 3; BZMOVE @zset @zset2 MAX 0.001; ZMOVEMEMBER @zset @new MEMBERS 1 a
 BZPOPMAX @zset @zset2 0.001; ZREMRANGEBYRANK @zset 0 1; ZREMRANGEBYSCORE @zset 2 3
 ZREMRANGEBYLEX @zset - [b; ZRANGESTORE @new @zset 1 2; ZDIFFSTORE @new 2 @zset @zset2
 ZUNIONSTORE @new 2 @zset @set WEIGHTS 2 3; ZINTERSTORE @zset 2 @zset @zset2
@@ -85,7 +87,7 @@ HSET @hash b x; HMSET @hash d x; HSETNX @hash d x; HDEL @hash a; HINCRBY @hash a
 HINCRBYFLOAT @hash b 0.5; HPERSIST @hash FIELDS 1 b; HGETDEL @hash FIELDS 1 a
 HEXPIRE @hash 9000 FIELDS 1 a; HPEXPIRE @hash 0 FIELDS 1 a; HEXPIREAT @hash {FAR} FIELDS 1 a
 HPEXPIREAT @hash {FAR_MS} FIELDS 2 a b; HGETEX @hash EX 9000 FIELDS 1 a
-HSETEX @hash EX 9000 FIELDS 1 a x
+HSETEX @hash EX 9000 FIELDS 1 a x; HIMPORT PREPARE pair a z & HIMPORT SET @hash pair 1 2
 
 XADD @stream MAXLEN 2 4 f v; ~XADD @stream * f v; XDEL @stream 1; XTRIM @stream MINID 3
 XSETID @stream 9; XACK @stream g 1; XACKDEL @stream g IDS 1 1; XDELEX @stream DELREF IDS 1 2

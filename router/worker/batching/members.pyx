@@ -144,6 +144,7 @@ cdef Command add_pipelined(Member member, size_t at, skips):
     cdef const CommandSpec *spec = &dispatcher.table.specs[id]
     if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE
             or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, found.argc)
+            or (spec.is_subcommand and id in dispatcher.import_ids)     # the parser completes it
             or not is_permitted(member.session, spec, raw)
             or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
             or (spec.flags & FLAG_SCRIPT and skips is not None

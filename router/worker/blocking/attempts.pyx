@@ -5,18 +5,18 @@ if the command has found nothing and is now in the wait queues. It raises ShardA
 happened, and Unanswerable if the client must be disconnected.
 """
 
-from protocol.errors import WRONG_TYPE
 from protocol.client.requests import encode
 from protocol.strategies import with_keys
 from router.worker.blocking.request import commit, lock_and_read
-from router.worker.commands.plans import LOOKED_AT, merge_streams
+from router.worker.commands.plans import LOOKED_AT, merge_streams, move_reply, preview
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
+from shards.arguments.read_limits import exact_calls, has_limits, stream_parts, trim_parts
 from shards.views.stream import read_id
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint64_t
 
-from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
+from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE, is_move
 from protocol.envelope cimport RUN_KEYS, RUN_LOCKS, RUN_RELEASE, RUN_WAIT
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from router.worker.blocking.request cimport Request
@@ -42,7 +42,7 @@ def attempt(Request request not None, bint is_replicated, dict recording not Non
     """
     if request.strategy == CROSS_FIRST_NON_EMPTY:
         return pop(request)
-    if request.strategy == CROSS_MOVE:
+    if is_move(request.strategy):
         return move(request, is_replicated, recording)
     return read(request, probes)
 
@@ -213,9 +213,9 @@ def pop(Request request):
 
 def move(Request request, bint is_replicated, dict recording):
     cdef list args = request.args, halves
-    cdef bytes reply, kind
+    cdef bytes reply
     strategy = request.command.cross
-    take, give = strategy.take(args), strategy.give(args)   # these validate the arguments
+    peek, = strategy.reads(args)
     source, target = request.keys
     source_shard, target_shard = request.shard_of(source), request.shard_of(target)
     # A shard records the use of keys only from its first SHARDIS.ORDER on. If that came with the
@@ -227,12 +227,16 @@ def move(Request request, bint is_replicated, dict recording):
         # Its lock on the target would cost the woken moves their reservations.
         if (yield from block_if_empty(request, YIELDS_MAX)):
             return None
-    cdef dict reads = {source_shard: [strategy.peek(args)]}
+    cdef dict reads = {source_shard: [peek, [b"TYPE", source]]}
     reads.setdefault(target_shard, []).append([b"TYPE", target])
     found = yield from lock_and_read(request, request.by_shard(request.keys), reads, True)
     if source_shard != target_shard:
         recording[source_shard], recording[target_shard] = links[source_shard], links[target_shard]
-    reply, kind = found[source_shard][0], found[target_shard].pop()
+    cdef bint has_source = found[source_shard][1] != NO_TYPE
+    reply = move_reply(strategy, args, found[source_shard][:1], has_source,
+                       found[target_shard].pop(), request.caller.resp)
+    if is_null(reply) and has_source and strategy.type == b"zset":
+        return reply        # its source is its target; only a list can be too short
     if is_null(reply) or reply == b":0\r\n":
         expire(request, [source])
         yield from block(request)
@@ -243,13 +247,10 @@ def move(Request request, bint is_replicated, dict recording):
             return reply
         start_again(request)
         return (yield from move(request, is_replicated, recording))
-    if reply[0] == c"-" or (kind != NO_TYPE and kind[1:len(kind) - 2] != strategy.type):
-        return b"-%b\r\n" % WRONG_TYPE
-    if strategy.element_at:
-        halves = [(source_shard, take), (target_shard, [*give, args[strategy.element_at]])]
-    else:
-        halves = [(target_shard, [*give, bulk(reply)]), (source_shard, take)]
-    if is_replicated and strategy.replicated_as:
+    if is_error(reply):
+        return reply
+    halves = [(request.shard_of(half[1]), half) for half in strategy.writes(args, reply)]
+    if is_replicated and request.strategy == CROSS_MOVE and strategy.replicated_as:
         whole = [strategy.replicated_as, *args[1:len(args) - 1]]
         marks = encode(whole), b""      # see commands/replicated.py
         halves = [(shard, [b"SHARDIS.PART", b"1", mark, *half])
@@ -287,7 +288,12 @@ cdef int touch(Request request, bytes name, list keys) except -1:
 
 cdef bytes merged(Request request, list replies):
     """The reply for all streams; None if they have nothing."""
-    reply = first_error(replies) or merge_streams(replies, request.caller.resp)
+    if error := first_error(replies):
+        return error
+    parts = stream_parts(replies)
+    # An XREADGROUP has kept to its limits already, and must return all that it has delivered.
+    reply = merge_streams(
+        parts if request.takes else trim_parts(request.args, parts), request.caller.resp)
     return None if is_null(reply) else reply
 
 
@@ -476,9 +482,11 @@ def read_group(Request request):
     cdef list keys = request.keys, steps = per_stream(request)
     cdef list checks = [
         (request.shard_of(key), [b"SHARDIS.LASTID", key, request.group or b""]) for key in keys]
-    cdef bint expects_data = request.woken_by >= 0
+    cdef bint expects_data = request.woken_by >= 0, is_limited = has_limits(request.args)
     cdef Py_ssize_t at
-    replies = yield from lock_and_read(request, request.by_shard(keys), grouped(checks), True)
+    cdef list previews = [(shard, preview(call)) for shard, call in steps if is_limited]
+    replies = yield from lock_and_read(
+        request, request.by_shard(keys), grouped(checks + previews), True)
     for at, check in enumerate(in_order(checks, replies)):
         shard, command = steps[at]
         id = command[len(command) - 1]
@@ -488,6 +496,12 @@ def read_group(Request request):
             request.send(shard, 0, queue_of(request.dispatcher.table, [command]))
             yield
             return request.take_replies()[shard][0]
+    if is_limited:
+        previews = in_order(previews, replies)
+        if error := first_error(previews):
+            return error
+        calls = exact_calls([call for _, call in steps], stream_parts(previews))
+        steps = [(shard, call) for (shard, _), call in zip(steps, calls)]
     reply = merged(request, (yield from commit(request, steps, expects_data)))
     if reply is not None or not expects_data:
         return reply

@@ -16,7 +16,7 @@ from actors.ipc.delegations cimport (
 )
 from actors.ipc.departures cimport has_departed
 from protocol.buffer cimport Buffer, buffer_append
-from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
+from protocol.cross cimport CROSS_MOVE_MANY, CROSS_PER_STREAM, is_move
 from protocol.envelope cimport (
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_RELEASE, RUN_REPLY_OFF,
 )
@@ -50,9 +50,12 @@ cdef class Request(Transaction):
     cdef int parse(self) except -1:
         cdef Py_ssize_t at = 1
         cdef bytes timeout = self.args[timeout_index(self.command, self.args)]
-        self.awaited = self.keys[:1] if self.strategy == CROSS_MOVE else self.keys
+        self.awaited = self.keys[:1] if is_move(self.strategy) else self.keys
         if self.strategy != CROSS_PER_STREAM:
-            self.wanted = [self.command.cross.type]
+            cross = self.command.cross
+            self.wanted = [cross.type]
+            if self.strategy == CROSS_MOVE_MANY and cross.length_min is not None:
+                self.wanted = [b"%b:%d" % (cross.type, cross.length_min(self.args))]
             self.timeout_ms = timeout_ms(timeout, 0)
             return 0
         while at + 2 < self.keys_at:
@@ -180,7 +183,7 @@ cdef class Request(Transaction):
 
 cdef bint may_delegate(Request request) except -1:
     cdef size_t size = 0
-    if (request.strategy == CROSS_MOVE or not request.dispatcher.coordinator.orders_all
+    if (is_move(request.strategy) or not request.dispatcher.coordinator.orders_all
             or len(request.keys) > DELEGATED_KEYS_MAX):
         return False
     for arg in request.args:

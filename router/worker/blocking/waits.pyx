@@ -34,7 +34,7 @@ cimport cython
 from libc.stdint cimport int32_t, int64_t, uint32_t
 
 from actors.ipc.departures cimport has_departed, note_departure
-from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
+from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE_MANY, CROSS_PER_STREAM, is_move
 from protocol.envelope cimport RUN_NO_TOUCH
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.slots cimport SLOTS, key_slot
@@ -67,7 +67,7 @@ cdef class BlockedClients
 cdef class Wait(Request):
     cdef BlockedClients blocked
     cdef list original_args
-    cdef list published         # the slots of a list command's keys, once it has blocked
+    cdef list published         # the slots of a pop's or move's keys, once it has blocked
     cdef object steps           # the attempt in flight; or None
     cdef bint is_parsed
     cdef bint is_blocked        # between attempts
@@ -104,7 +104,10 @@ cdef class Wait(Request):
         return open_slots is not None and not self.slots.isdisjoint(open_slots)
 
     cdef object options(self):
-        """A pop's arguments that only its handler can validate; None if it has none."""
+        """The arguments that only its handler can validate; None if it has none."""
+        if self.strategy == CROSS_MOVE_MANY:
+            at = timeout_index(self.command, self.args)
+            return (self.command.id, *self.args[3:at], *self.args[at + 1:])
         if self.strategy != CROSS_FIRST_NON_EMPTY or not self.command.keys[0].count_at:
             return None
         return (self.command.id, *self.args[self.keys_at + len(self.keys):])
@@ -259,11 +262,11 @@ cdef class Wait(Request):
 
     cdef int publish(self, int change, bint has_moved) except -1:
         """Tell all workers that it has blocked (1) or ended (-1); see fences.pyx."""
-        if change > 0 and self.wanted == [b"list"]:
+        if change > 0 and self.is_parsed and self.strategy != CROSS_PER_STREAM:
             self.published = [key_slot(key, len(key)) for key in self.keys]
         if self.published is None:
             return 0
-        if self.strategy == CROSS_MOVE:
+        if is_move(self.strategy):
             source, target = self.published
             if has_moved:
                 self.blocked.fences.end_move(source, target)
@@ -310,7 +313,7 @@ cdef class Wait(Request):
     cdef bint yields(self) except -1:
         """Whether a woken move must wait for those whose sources its EXEC has filled earlier."""
         cdef BlockedClients blocked = self.blocked
-        if (self.strategy == CROSS_MOVE and not self.has_yielded
+        if (is_move(self.strategy) and not self.has_yielded
                 and blocked.fences.earlier_sources(*self.keys)):
             self.has_yielded = True
             self.yield_timer = blocked.loop.call_later(YIELD_SECONDS_MAX, self._end_yield)
@@ -431,7 +434,8 @@ cdef class Wait(Request):
         cdef Session session = self.session
         del blocked.by_session[session]
         if self.has_blocked:
-            self.publish(-1, reply is not None and reply.startswith(b"$"))
+            self.publish(-1, reply is not None and reply.startswith((b"$", b"*"))
+                         and not is_null(reply))
             if self.timeout_ms:
                 blocked.timeouts.cancel(self.id)
         for _, future in self.unblockers or ():

@@ -23,6 +23,7 @@ from protocol.strategies import (
     Compute,
     FirstNonEmpty,
     Move,
+    MoveMany,
     PerKey,
     PerStream,
     Rename,
@@ -42,6 +43,13 @@ from router.worker.transactions.merge import (
     null,
 )
 from router.worker.transactions.scope import Shards
+from shards.arguments.read_limits import (
+    exact_calls,
+    has_limits,
+    read_options,
+    stream_parts,
+    trim_parts,
+)
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import NEW_WITHOUT_GROUP
 from shards.views.stream import BAD_ID, read_id
@@ -64,7 +72,7 @@ def run_plan(shards: Shards, command: Command, args: list[bytes]) -> Awaitable[b
             return all_or_none(shards, command, args, strategy)
         case FirstNonEmpty():
             return pop_first(shards, command, args)
-        case Move():
+        case Move() | MoveMany():
             return move(shards, command, args, strategy)
         case Rename():
             return rename(shards, args, strategy)
@@ -197,33 +205,47 @@ async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
     return OK if strategy.overwrites else b":1\r\n"
 
 
-async def move(shards: Shards, command: Command, args: list[bytes], strategy: Move) -> bytes:
-    """Move an element between keys on different shards, as LMOVE or SMOVE does.
+async def move(
+    shards: Shards, command: Command, args: list[bytes], strategy: Move | MoveMany
+) -> bytes:
+    """Move elements between keys on different shards, as LMOVE, SMOVE or ZMOVE does.
 
-    Read the element first, then write to both keys. Return the raw reply.
+    Read the elements first, then write to both keys. Return the raw reply.
     """
     source, target = args[1:3]
-    take, give = strategy.take(args), strategy.give(args)
-    if blocks := F.BLOCKING in command.flags:
+    reads = strategy.reads(args)
+    single = strategy if isinstance(strategy, Move) else None
+    blocks = F.BLOCKING in command.flags
+    if single and blocks:
         timeout_ms(args[-1], 0)
-    kind, target_kind, reply = await shards.look(
-        [b"TYPE", source], [b"TYPE", target], strategy.peek(args)
-    )
-    is_wrong = kind != NO_TYPE and not {kind, target_kind} <= {NO_TYPE, b"+%b\r\n" % strategy.type}
-    if is_wrong or is_null(reply) or reply == b":0\r\n":
-        shards.expire([source, target] if strategy.element_at else [source])
-        if is_wrong:
-            raise CommandError(WRONG_TYPE)
+    kind, target_kind, *found = await shards.look([b"TYPE", source], [b"TYPE", target], *reads)
+    reply = move_reply(strategy, args, found, kind != NO_TYPE, target_kind, shards.resp)
+    if is_error(reply) or is_null(reply) or reply == b":0\r\n":
+        shards.expire([source, target] if single and single.element_at else [source])
         return reply
-    if strategy.element_at:
-        halves = [take, [*give, args[strategy.element_at]]]
-    else:
-        halves = [[*give, bulk(reply)], take]
     whole = None
-    if strategy.replicated_as and not shards.transaction.is_block:
-        whole = [strategy.replicated_as, *args[1 : len(args) - blocks]]
+    if single and single.replicated_as and not shards.transaction.is_block:
+        whole = [single.replicated_as, *args[1 : len(args) - blocks]]
+    halves = strategy.writes(args, reply)
     await write_as(shards, whole, [(shards.of(half[1]), half) for half in halves])
     return reply
+
+
+def move_reply(
+    strategy: Move | MoveMany,
+    args: list[bytes],
+    found: list[bytes],
+    has_source: bool,
+    target_kind: bytes,
+    resp: int,
+) -> bytes:
+    """Return a move's raw reply, given those to its reads and to TYPE of its target."""
+    is_wrong = target_kind not in (NO_TYPE, b"+%b\r\n" % strategy.type)
+    # Redis opens the target of a list only if the source is long enough.
+    is_opened = not is_null(found[0]) if strategy.type == b"list" else has_source
+    if is_wrong and is_opened and not is_error(found[0]):
+        return b"-%b\r\n" % WRONG_TYPE
+    return strategy.reply(args, found, resp)
 
 
 async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> bytes:
@@ -248,8 +270,8 @@ def per_stream(shards: Shards, command: Command, args: list[bytes]) -> list[list
     return [[*args[: positions[0]], args[at], args[at + len(positions)]] for at in positions]
 
 
-def merge_streams(replies: list[bytes], resp: int) -> bytes:
-    found = [reply.partition(b"\r\n")[2] for reply in replies if not is_null(reply)]
+def merge_streams(parts: list[bytes], resp: int) -> bytes:
+    found = [part for part in parts if part]
     kind = b"%" if resp == 3 else b"*"
     return b"%b%d\r\n%b" % (kind, len(found), b"".join(found)) if found else null(resp)
 
@@ -269,12 +291,12 @@ async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> b
     if shards.retry_args:
         ids = [bulk(last) if id == b"$" else id for id, last in zip(ids, last_ids, strict=True)]
         shards.retry_args = [*args[: -len(ids)], *ids]
-    return merge_streams(replies, shards.resp)
+    return merge_streams(trim_parts(args, stream_parts(replies)), shards.resp)
 
 
 async def read_group(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run XREADGROUP across shards, after checking that every stream has the consumer group."""
-    calls, group = per_stream(shards, command, args), option(args, b"GROUP") or b""
+    calls, group = per_stream(shards, command, args), read_options(args).get(b"GROUP", [b""])[0]
     keys = [call[-2] for call in calls]
     found = await shards.look(*([b"SHARDIS.LASTID", key, group] for key in keys))
     for at, (*_, key, id) in enumerate(calls):
@@ -282,15 +304,15 @@ async def read_group(shards: Shards, command: Command, args: list[bytes]) -> byt
             # Run the command on this stream alone, which returns the error and reads nothing.
             shards.touch(b"EXISTS", keys[:at])
             return await shards.run(shards.of(key), calls[at])
+    if has_limits(args):
+        previews = await shards.look(*map(preview, calls))
+        if error := first_error(previews):
+            return error
+        calls = exact_calls(calls, stream_parts(previews))
     replies = await shards.write(*calls)
-    return first_error(replies) or merge_streams(replies, shards.resp)
+    return first_error(replies) or merge_streams(stream_parts(replies), shards.resp)
 
 
-def option(args: list[bytes], name: bytes) -> bytes | None:
-    """Return the first value of the XREAD or XREADGROUP option `name`, or None if it is absent."""
-    at = 1
-    while at + 1 < len(args) and (word := args[at].upper()) != b"STREAMS":
-        if word == name:
-            return args[at + 1]
-        at += {b"GROUP": 3, b"NOACK": 1}.get(word, 2)
-    return None
+def preview(call: list[bytes]) -> list[bytes]:
+    """Return the read that predicts the reply to an XREADGROUP of one stream."""
+    return [b"SHARDIS.XPREVIEW", call[-2], *call]

@@ -74,7 +74,7 @@ cdef uint32_t FLAGS_READS = F.READONLY | F.NO_MANDATORY_KEYS
 # These can return the same value again and again. Other writes return at most what they remove.
 WRITES_THAT_READ = frozenset({
     "GETEX", "LMOVE", "RPOPLPUSH", "SORT", "GEORADIUS", "GEORADIUSBYMEMBER", "XREADGROUP", "XCLAIM",
-    "XAUTOCLAIM",
+    "XAUTOCLAIM", "LMOVEM", "ZMOVE", "ZMOVEMEMBER",
 })
 
 

@@ -9,7 +9,7 @@ from actors.ipc.move_targets cimport (
     is_target, may_fill_late,
 )
 from actors.ipc.page cimport atomic_add, atomic_load
-from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
+from protocol.cross cimport CROSS_PER_STREAM, is_move
 from protocol.envelope cimport CommandHeader
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
@@ -127,16 +127,16 @@ def publish_links(WorkerState worker not None):
 cdef tuple roles_of(WorkerState worker, const CommandSpec *spec, list slots):
     """(whether it is a move, its distinct slots), or None if a command links no slots."""
     cdef dict distinct = dict.fromkeys(slots)
-    if len(distinct) > 1 and worker.table.table.by_id[spec.id].cross.type == b"list":
-        return spec.strategy == CROSS_MOVE, distinct
+    if len(distinct) > 1:
+        return is_move(spec.strategy), distinct
     return None
 
 
 cdef int count_roles(WorkerState worker, tuple roles, int change) except -1:
     if roles is None:
         return 0
-    is_move, slots = roles
-    if not is_move:
+    moves, slots = roles
+    if not moves:
         return count_links(worker, slots, change)
     source, target = slots
     worker.host.blocked.fences.count_move(source, target, change, True)

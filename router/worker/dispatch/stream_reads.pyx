@@ -1,5 +1,7 @@
 """See stream_reads.pxd."""
 
+from shards.arguments.read_limits import has_limits
+
 from libc.stdint cimport int32_t, uint16_t, uint32_t
 from libc.string cimport memchr, memcmp
 
@@ -41,6 +43,8 @@ cdef uint32_t count_streams(NativeTable table, uint16_t id, const Scan *scan,
     cdef set keys = set()
     cdef const Span *span
     if count < STREAMS_MIN or first + 2 * count != scan.argc:
+        return 0
+    if has_limits([raw[span.offset:span.offset + span.length] for span in scan.spans[:first]]):
         return 0
     for span in scan.spans[first:first + count]:
         if not is_plain_id(raw + span[count].offset, span[count].length):

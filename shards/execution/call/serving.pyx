@@ -42,7 +42,7 @@ from shards.execution.state.waiting cimport Transaction
 from shards.keyspace.entry cimport (
     TYPE_LIST, TYPE_STREAM, TYPE_ZSET, Entry, entry_pointer, entry_type,
 )
-from shards.keyspace.store cimport Key, store_find, store_is_expired
+from shards.keyspace.store cimport Key, store_find, store_is_expired, store_value_length
 from shards.lane.handler cimport WANTS_LIST, WANTS_STREAM, WANTS_ZSET, Argv
 from shards.types.idtree cimport Id, id_compare
 from shards.types.stream cimport Group, Stream, stream_group, stream_top
@@ -165,6 +165,8 @@ cdef class Serving:
         waiter.link = link
         waiter.wants = self.runner.shard.block.wants
         waiter.on_removal = self.runner.shard.block.on_removal
+        waiter.length_min = self.runner.shard.block.length_min
+        self.runner.shard.block.length_min = 0
         waiter.deadline_ms = self.runner.shard.block.deadline_ms
         if waiter.deadline_ms and call != &self.call:       # a retry keeps its converted deadline
             waiter.deadline_ms = monotonic_deadline(self.runner, waiter.deadline_ms)
@@ -243,7 +245,7 @@ cdef class Serving:
         cdef bint serves = self.serves
         if waiter != NULL:
             waiter.claimed = False
-            if waiter.wants == WANTS_LIST:
+            if waiter.wants != WANTS_STREAM:
                 count_wakeup(self)
         self.serves = True
         self.ending = claim.ticket
@@ -276,7 +278,8 @@ cdef class Serving:
         if waiter.on_removal:
             return entry_type(entry) != TYPE_STREAM or not has_read_all(<const Stream *>entry_pointer(entry), <Waiter *>waiter)
         if waiter.wants == WANTS_LIST:
-            return entry_type(entry) == TYPE_LIST
+            return entry_type(entry) == TYPE_LIST and (
+                store_value_length(self.table.store, entry) >= waiter.length_min)
         if waiter.wants == WANTS_ZSET:
             return entry_type(entry) == TYPE_ZSET
         return entry_type(entry) == TYPE_STREAM
@@ -330,7 +333,7 @@ cdef class Serving:
         if waiter.paused or waiter.claimed or waiter.transaction in self.transactions:
             return False
         reply = delegates_of(self).serve(waiter, self.ending, self.accounts)
-        if waiter.wants == WANTS_LIST:
+        if waiter.wants != WANTS_STREAM:
             count_wakeup(self)
         if reply is not None:
             if reply:
@@ -375,7 +378,7 @@ cdef class Serving:
     # -- workers that wait for keys on several shards; see shards/commands/internal.py
 
     def register(self, uint64_t id, uint32_t link, uint32_t database, int wants, bytes group,
-                 list keys not None, int64_t since_ns=0):
+                 list keys not None, int64_t since_ns=0, uint64_t length_min=0):
         """Let a worker's transaction leave a place in the queues of these keys.
 
         `group` is XREADGROUP's, which is told as well when a key of it goes; or None.
@@ -390,6 +393,7 @@ cdef class Serving:
             waiter = waiter_on(
                 self.table, database, keys, wants, group is not None, group or b"", since_ns)
             waiter.paused = since_ns != 0
+            waiter.length_min = length_min
             waiter.owner = claim_owner(id)
             waiter.transaction = id
             waiter.link = link
@@ -654,7 +658,7 @@ cdef class Serving:
         return found
 
     cdef int32_t _target_in(self, bytes slots, Waiter *waiter) except -2:
-        """The slot of the key that BLMOVE and BRPOPLPUSH push to, if it is one of these; else -1. O(1)"""
+        """The slot of the key that a move such as BLMOVE writes, if it is one of these; else -1. O(1)"""
         cdef const CommandSpec *spec = &self.runner.table.specs[waiter.command.id]
         cdef Argv argv
         cdef uint16_t slot
@@ -685,7 +689,7 @@ cdef class Serving:
             self.locks.let_go(ticket)
         if waiter.transaction:
             delegates_of(self).forget(waiter.transaction)
-            if waiter.wants == WANTS_LIST and (waiter.claimed or waiter.paused):
+            if waiter.wants != WANTS_STREAM and (waiter.claimed or waiter.paused):
                 count_wakeup(self)
         blocking_remove(self.table, waiter)
         return 0

@@ -19,6 +19,8 @@ from shards.execution.state.waiting cimport ParkedRun, Transaction, headers_of, 
 from shards.keyspace.entry cimport entry_encoding, entry_pointer, entry_type
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
 from shards.keyspace.store cimport store_copy_footprint, store_prefetch_all
+from shards.lane.events cimport CLASS_TYPE_CHANGED
+from shards.lane.keyspace_events cimport KeyspaceEvents
 from shards.types.kinds cimport ENCODING_HT, TYPE_STRING, TypeHooks
 
 cdef enum:
@@ -75,6 +77,8 @@ cdef class LockQueries:
         cdef uint8_t flags
         cdef dict folded = fold(runner, keys, groups) if groups else None
         cdef bytes value
+        if (<KeyspaceEvents>runner.context.keyspace_events).hook.classes & CLASS_TYPE_CHANGED:
+            unread = 0      # a stub is a string, whatever the key's type
         buffer_reserve(&out, count)
         out.used = count
         try:

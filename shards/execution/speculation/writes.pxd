@@ -18,7 +18,7 @@ from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
 from protocol.cross cimport (
-    CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM,
+    CROSS_FIRST_NON_EMPTY, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM, is_move,
 )
 from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue
@@ -56,5 +56,5 @@ cdef class Writes:
 
 cdef inline bint splits(const CommandSpec *spec) noexcept:
     """Whether a command's writes are commands on single keys, so that no value has to be sent."""
-    return spec.strategy in (
-        CROSS_PER_KEY, CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_PER_STREAM, CROSS_NONDETERMINISTIC)
+    return is_move(spec.strategy) or spec.strategy in (
+        CROSS_PER_KEY, CROSS_FIRST_NON_EMPTY, CROSS_PER_STREAM, CROSS_NONDETERMINISTIC)

@@ -1,17 +1,17 @@
 """The writes of a speculative execution; see writes.pxd."""
 
 from protocol.commands import F
+from shards.arguments.read_limits import exact_calls, has_limits, split_parts
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint16_t, uint32_t
-from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.cross cimport (
-    CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM,
-    CROSS_RENAME, TRAIT_CONVERTS,
+    CROSS_FIRST_NON_EMPTY, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM, CROSS_RENAME,
+    TRAIT_CONVERTS, is_move,
 )
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
@@ -142,10 +142,12 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     if likely(changed is None):
         runner.shard.store.hits = writes.hits     # the lookups count where it is repeated
         runner.shard.store.misses = writes.misses
-        if likely(local):
+        # What fits into MAXSIZE depends on the RESP version, which a repeated command may not have.
+        if likely(local) and not (spec.strategy == CROSS_PER_STREAM and is_write
+                                  and has_limits(split_command(call.argv.raw))):
             repeat(writes, call)
         else:
-            repeat_per_stream(writes, call)
+            repeat_per_stream(writes, call, reply[:n])
     elif writes.is_absorbed or not splits(spec):
         return put_all(writes, call, changed, created)
     elif changed:
@@ -298,13 +300,9 @@ cdef int split(Writes writes, const CommandSpec *spec, list args, dict changed,
     cdef Py_ssize_t at, step = spec.key_step
     command = writes.runner.table.table.by_id[spec.id]
     strategy = command.cross
-    if spec.strategy == CROSS_MOVE:
-        at = strategy.element_at
-        if at:
-            add_in_order(writes, strategy.take(args))
-        add_in_order(writes, [*strategy.give(args), args[at] if at else payload(reply)])
-        if not at:
-            add_in_order(writes, strategy.take(args))
+    if is_move(spec.strategy):
+        for half in strategy.writes(args, reply):
+            add_in_order(writes, half)
     elif spec.strategy == CROSS_FIRST_NON_EMPTY:
         at = command.keys[0].count_at
         if at:
@@ -321,11 +319,6 @@ cdef int split(Writes writes, const CommandSpec *spec, list args, dict changed,
     return 0
 
 
-cdef bytes payload(bytes bulk):
-    cdef const char *data = bulk
-    return data[<const char *>memchr(data, c"\n", len(bulk)) + 1 - data:len(bulk) - 2]
-
-
 cdef int repeat(Writes writes, const Call *call) except -1:
     """Add a command as it was called."""
     cdef const Key *key = &call.argv.key
@@ -340,12 +333,15 @@ cdef int repeat(Writes writes, const Call *call) except -1:
     return 0
 
 
-cdef int repeat_per_stream(Writes writes, const Call *call) except -1:
+cdef int repeat_per_stream(Writes writes, const Call *call, bytes reply) except -1:
     """Add a command once for each of its streams."""
     cdef list args = split_command(call.argv.raw)
     cdef list keys = writes.runner.table.keys(call.id, args)
-    for at in keys:
-        add(writes, [*args[:keys[0]], args[at], args[at + len(keys)]], keys[0])
+    cdef list calls = [[*args[:keys[0]], args[at], args[at + len(keys)]] for at in keys]
+    if has_limits(args) and not reply.startswith(b"-"):
+        calls = exact_calls(calls, split_parts(reply, [args[at] for at in keys]))
+    for args in calls:
+        add(writes, args, len(args) - 2)
     return 0
 
 

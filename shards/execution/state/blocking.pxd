@@ -42,6 +42,7 @@ cdef struct Waiter:             # one allocation: then its places, and its comma
     uint32_t count              # places
     uint8_t wants               # shards.lane.handler.Wanted
     bint on_removal             # it wants to be run as well when a key of it goes
+    uint64_t length_min         # of a list that can serve it; 0: any
     RunHeader run               # its command's
     CommandHeader command
     void *session               # borrowed; at the shard's port
@@ -73,6 +74,7 @@ cdef struct BlockingTable:
     Store *store
     Consumer consumer
     bint listens                # it is attached
+    uint32_t growth_waiters     # those with a `length_min`, which an existing key can wake
     KeyQueue **keys             # owned, key_size (a power of two) chains
     uint32_t key_size
     uint32_t key_count          # keys that somebody waits for, and those that are noted

@@ -232,6 +232,7 @@ cdef void blocking_add(BlockingTable *table, Waiter *waiter) noexcept nogil:
     idtree_insert(&table.pool, &table.owners, Id(waiter.owner, 0), waiter)
     if waiter.transaction:
         table.claimants += 1
+    table.growth_waiters += waiter.length_min != 0
     if waiter.deadline_ms:
         idtree_insert(&table.pool, &table.timers, timer_id(waiter), waiter)
     if unlikely(not table.listens):
@@ -270,6 +271,7 @@ cdef void blocking_remove(BlockingTable *table, Waiter *waiter) noexcept nogil:
     idtree_remove(&table.pool, &table.owners, Id(waiter.owner, 0), NULL)
     if waiter.transaction:
         table.claimants -= 1
+    table.growth_waiters -= waiter.length_min != 0
     if waiter.deadline_ms:
         idtree_remove(&table.pool, &table.timers, timer_id(waiter), NULL)
     for i in range(waiter.count):
@@ -332,7 +334,8 @@ cdef void blocking_done(BlockingTable *table, KeyQueue *queue) noexcept nogil:
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
                      int64_t count) noexcept nogil:
     cdef BlockingTable *table = <BlockingTable *>owner
-    if table.owners.count and event in (EVENT_NEW, EVENT_XADD, EVENT_XGROUP_DESTROY):
+    if table.owners.count and (event in (EVENT_NEW, EVENT_XADD, EVENT_XGROUP_DESTROY)
+                               or (count and table.growth_waiters)):
         blocking_note(table, logical_database(store, key.database), key, False)
 
 
