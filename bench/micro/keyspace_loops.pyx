@@ -78,7 +78,7 @@ cdef class Keys:
                 for j in range(i, i + n):
                     store_prefetch_entry(store, &self.keys[j])
             for j in range(i, i + n):
-                found += store_find(store, &self.keys[j]).value_length & 1
+                found += store_find(store, &self.keys[j]).key_flags & 1
         return <double>(clock_ns(CLOCK_MONOTONIC) - start + <int64_t>(found & 0)) / self.count
 
     def hash_and_find(self):
@@ -95,7 +95,7 @@ cdef class Keys:
             for j in range(i, i + n):
                 store_prefetch_entry(store, &self.keys[j])
             for j in range(i, i + n):
-                found += store_find(store, &self.keys[j]).value_length & 1
+                found += store_find(store, &self.keys[j]).key_flags & 1
         return <double>(clock_ns(CLOCK_MONOTONIC) - start + <int64_t>(found & 0)) / self.count
 
     def set(self, size_t size, bint ahead):

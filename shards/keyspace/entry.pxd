@@ -1,21 +1,25 @@
 """The entry: a key, its value and all that is known of them in one allocation.
 
-    header (12)  [expiry 8]  [key length >> 20: 4]  key  value
+    header (8)  [expiry 8]  [value length 4, key length >> 8: 4]  key  value
 
-The expiry and the high part of the key length are there only when their flags say so. The value
-of a string is its bytes, an int64 (ENCODING_INT) or a pointer to a Blob; any other type has a
+The expiry is there only if the key has one, and the two lengths only if either is too long for the
+header. The value of a string is its bytes, an integer or a pointer to a Blob; any other type has a
 pointer to its structure. Nothing behind the header is aligned: it is read through memcpy.
 
+malloc hands out 24 bytes, 40, 56 and so on, so a few bytes often decide between two sizes. An
+integer therefore has only as many as it needs. A pointer has five, and its other bits take the
+place of the value's length in the header.
+
 Encodings of strings: ENCODING_RAW is bytes inline, more than 44 or grown in place; ENCODING_INT is
-8 bytes, a C int64; ENCODING_EMBSTR is bytes inline, at most 44; ENCODING_BLOB is a pointer to a
-reference-counted Blob, for values beyond INLINE_BYTES_MAX; ENCODING_COMPRESSED is the stored form
-of shards/memory/compression, always inline.
+1 to 8 bytes, little-endian; ENCODING_EMBSTR is bytes inline, at most 44; ENCODING_BLOB is a pointer
+to a reference-counted Blob, for values beyond INLINE_BYTES_MAX; ENCODING_COMPRESSED is the stored
+form of shards/memory/compression, always inline.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from protocol.native cimport load32, load64, store32, store64, unlikely
+from protocol.native cimport load32, load64, store32, unlikely
 from protocol.numbers cimport format_int64, parse_int64
 from shards.memory.blob cimport Blob
 from shards.memory.compression cimport decompress_into, decompress_to_scratch, decompressed_length
@@ -51,25 +55,29 @@ cdef enum:
     EXPIRE_KEEP = -2            # as an argument: leave the expiry as it is
 
 cdef enum:                      # the flags in Entry.key_flags
-    KEY_LENGTH_BITS = 20
-    KEY_LENGTH_MASK = 0x000FFFFF
+    KEY_LENGTH_BITS = 8
+    KEY_LENGTH_MASK = 0x000000FF
+    VALUE_LENGTH_MAX = 0xFFF
+    VALUE_LENGTH_MASK = 0x000FFF00
+    USES_SHIFT = 20
     USES_MASK = 0x00F00000      # the seconds in which it was used after its creation
     USES_MAX = 15
     FLAG_EXPIRES = 0x01000000
-    FLAG_LONG_KEY = 0x02000000
+    FLAG_LONG = 0x02000000      # the lengths precede the key
     EPOCH_SHIFT = 26            # 2 bits: the snapshot epoch the entry was last saved or made in
     EPOCH_MASK = 0x0C000000
 
 cdef enum:
-    HEADER_BYTES = 12
+    HEADER_BYTES = 8
+    LENGTHS_BYTES = 8
+    POINTER_BYTES = 5
     LRU_MASK = 0x00FFFFFF
     TYPE_SHIFT = 24
     ENCODING_SHIFT = 28
 
-cdef packed struct Entry:       # 12 bytes, not aligned after
+cdef packed struct Entry:       # 8 bytes, not aligned after
     uint32_t lru_type           # bits 0-23 LRU clock or LFU, 24-27 type, 28-31 encoding
-    uint32_t key_flags          # bits 0-19 key length (its low bits), 20-23 uses, 24-31 flags
-    uint32_t value_length       # bytes of the value part: the string, or 8 for an int or a pointer
+    uint32_t key_flags          # bits 0-7 key length, 8-19 value length, 20-23 uses, 24-31 flags
 
 
 cdef inline EntryType entry_type(const Entry *entry) noexcept nogil:
@@ -87,7 +95,7 @@ cdef inline bint entry_has_pointer(const Entry *entry) noexcept nogil:
 
 cdef inline size_t prefix_bytes(uint32_t flags) noexcept nogil:
     """Where the key begins in an entry with these flags."""
-    return HEADER_BYTES + ((flags >> 24) & 1) * 8 + ((flags >> 25) & 1) * 4
+    return HEADER_BYTES + ((flags >> 24) & 1) * 8 + ((flags >> 25) & 1) * LENGTHS_BYTES
 
 
 cdef inline int64_t entry_expire_ms(const Entry *entry) noexcept nogil:
@@ -100,7 +108,7 @@ cdef inline int64_t entry_expire_ms(const Entry *entry) noexcept nogil:
 cdef inline const char *entry_key(const Entry *entry, size_t *n) noexcept nogil:
     cdef const char *data = <const char *>entry + prefix_bytes(entry.key_flags)
     n[0] = entry.key_flags & KEY_LENGTH_MASK
-    if unlikely(entry.key_flags & FLAG_LONG_KEY):
+    if unlikely(entry.key_flags & FLAG_LONG):
         n[0] |= <size_t>load32(data - 4) << KEY_LENGTH_BITS
     return data
 
@@ -111,7 +119,7 @@ cdef inline bint entry_has_key(const Entry *entry, const char *key, size_t n) no
     if (flags & KEY_LENGTH_MASK) != (n & KEY_LENGTH_MASK):
         return False
     data = <const char *>entry + prefix_bytes(flags)
-    if unlikely(flags & FLAG_LONG_KEY):
+    if unlikely(flags & FLAG_LONG):
         return load32(data - 4) == n >> KEY_LENGTH_BITS and memcmp(data, key, n) == 0
     return n <= KEY_LENGTH_MASK and memcmp(data, key, n) == 0
 
@@ -139,14 +147,35 @@ cdef inline char *entry_value(const Entry *entry) noexcept nogil:
     return <char *>key + n
 
 
+cdef inline size_t inline_length(const Entry *entry) noexcept nogil:
+    """The bytes of the value part, in an entry without a pointer."""
+    if unlikely(entry.key_flags & FLAG_LONG):
+        return load32(<const char *>entry + prefix_bytes(entry.key_flags) - LENGTHS_BYTES)
+    return (entry.key_flags & VALUE_LENGTH_MASK) >> KEY_LENGTH_BITS
+
+
+cdef inline size_t entry_value_length(const Entry *entry) noexcept nogil:
+    """The bytes of the value part."""
+    return <size_t>POINTER_BYTES if entry_has_pointer(entry) else inline_length(entry)
+
+
 cdef inline size_t entry_bytes(const Entry *entry) noexcept nogil:
     """The bytes of the allocation that are in use."""
-    return <size_t>(entry_value(entry) - <const char *>entry) + entry.value_length
+    return <size_t>(entry_value(entry) - <const char *>entry) + entry_value_length(entry)
 
 
 cdef inline void *entry_pointer(const Entry *entry) noexcept nogil:
     """The structure of an entry that entry_has_pointer()."""
-    return <void *><size_t>load64(entry_value(entry))
+    cdef const char *value = entry_value(entry)
+    cdef uint64_t high = (entry.key_flags & VALUE_LENGTH_MASK) | <uint8_t>value[4]
+    return <void *><size_t>(high << 32 | load32(value))
+
+
+cdef inline int64_t stored_integer(const Entry *entry) noexcept nogil:
+    """The value of ENCODING_INT. The load ends with it, and begins in the header at the earliest.
+    """
+    cdef size_t n = inline_length(entry)
+    return <int64_t>load64(entry_value(entry) + n - 8) >> (64 - 8 * n)
 
 
 cdef inline Blob *entry_blob(const Entry *entry) noexcept nogil:
@@ -165,12 +194,12 @@ cdef inline size_t entry_string_length(const Entry *entry) noexcept nogil:
     cdef char digits[24]
     cdef EntryEncoding encoding = entry_encoding(entry)
     if encoding == ENCODING_INT:
-        return <size_t>format_int64(digits, <int64_t>load64(entry_value(entry)))
+        return <size_t>format_int64(digits, stored_integer(entry))
     if encoding == ENCODING_BLOB:
         return (<Blob *>entry_pointer(entry)).length
     if unlikely(encoding == ENCODING_COMPRESSED):
         return decompressed_length(entry_value(entry))
-    return entry.value_length
+    return inline_length(entry)
 
 
 cdef inline size_t entry_saving(const Entry *entry) noexcept nogil:
@@ -178,7 +207,7 @@ cdef inline size_t entry_saving(const Entry *entry) noexcept nogil:
     if not entry_is_compressed(entry):
         return 0
     cdef size_t plain = decompressed_length(entry_value(entry))
-    return plain - min(plain, <size_t>entry.value_length)
+    return plain - min(plain, inline_length(entry))
 
 
 cdef inline EntryEncoding entry_plain_encoding(const Entry *entry) noexcept nogil:
@@ -190,7 +219,7 @@ cdef inline EntryEncoding entry_plain_encoding(const Entry *entry) noexcept nogi
 
 cdef inline void entry_decompress(const Entry *entry, char *target) noexcept nogil:
     """Write the `entry_string_length` bytes of a compressed string."""
-    decompress_into(target, entry_value(entry), entry.value_length)
+    decompress_into(target, entry_value(entry), inline_length(entry))
 
 
 cdef inline const char *entry_string(const Entry *entry, char *scratch, size_t *n) noexcept nogil:
@@ -203,16 +232,16 @@ cdef inline const char *entry_string(const Entry *entry, char *scratch, size_t *
     cdef EntryEncoding encoding = entry_encoding(entry)
     cdef Blob *blob
     if encoding == ENCODING_INT:
-        n[0] = <size_t>format_int64(scratch, <int64_t>load64(data))
+        n[0] = <size_t>format_int64(scratch, stored_integer(entry))
         return scratch
     if encoding == ENCODING_BLOB:
-        blob = <Blob *><size_t>load64(data)
+        blob = <Blob *>entry_pointer(entry)
         n[0] = blob.length
         return blob.data
     if unlikely(encoding == ENCODING_COMPRESSED):
         n[0] = decompressed_length(data)
-        return decompress_to_scratch(data, entry.value_length)
-    n[0] = entry.value_length
+        return decompress_to_scratch(data, inline_length(entry))
+    n[0] = inline_length(entry)
     return data
 
 
@@ -221,7 +250,7 @@ cdef inline bint entry_integer(const Entry *entry, int64_t *value) noexcept nogi
     if entry_type(entry) != TYPE_STRING:
         return False
     if entry_encoding(entry) == ENCODING_INT:
-        value[0] = <int64_t>load64(entry_value(entry))
+        value[0] = stored_integer(entry)
         return True
     if entry_encoding(entry) == ENCODING_BLOB or entry_string_length(entry) > 20:
         return False
@@ -239,8 +268,12 @@ cdef inline void entry_set_kind(Entry *entry, EntryType type,
 cdef inline void entry_set_pointer(Entry *entry, EntryEncoding encoding,
                                    void *value) noexcept nogil:
     """The structure of a collection has moved, or has become one of another encoding."""
+    cdef char *data = entry_value(entry)
+    cdef uint32_t high = <uint32_t>(<uint64_t><size_t>value >> 32)     # addresses have 52 bits
     entry_set_kind(entry, entry_type(entry), encoding)
-    store64(entry_value(entry), <uint64_t><size_t>value)
+    store32(data, <uint32_t><size_t>value)
+    data[4] = <char>high
+    entry.key_flags = (entry.key_flags & ~<uint32_t>VALUE_LENGTH_MASK) | (high & VALUE_LENGTH_MASK)
 
 
 cdef inline uint32_t entry_clock(const Entry *entry) noexcept nogil:
@@ -253,12 +286,11 @@ cdef inline void entry_set_clock(Entry *entry, uint32_t clock) noexcept nogil:
 
 
 cdef inline uint32_t entry_uses(const Entry *entry) noexcept nogil:
-    return (entry.key_flags & USES_MASK) >> KEY_LENGTH_BITS
+    return (entry.key_flags & USES_MASK) >> USES_SHIFT
 
 
 cdef inline void entry_set_uses(Entry *entry, uint32_t uses) noexcept nogil:
-    entry.key_flags = (entry.key_flags & ~<uint32_t>USES_MASK) | (
-        uses << KEY_LENGTH_BITS & USES_MASK)
+    entry.key_flags = (entry.key_flags & ~<uint32_t>USES_MASK) | (uses << USES_SHIFT & USES_MASK)
 
 
 cdef inline uint32_t entry_lru(const Entry *entry) noexcept nogil:

@@ -12,13 +12,13 @@ from shards.keyspace.entry cimport (
     entry_blob,
     entry_bytes,
     entry_encoding,
-    entry_has_pointer,
     entry_is_compressed,
     entry_key,
     entry_pointer,
     entry_string_length,
     entry_type,
     entry_value,
+    entry_value_length,
 )
 from shards.keyspace.field_index cimport entry_field_deadline
 from shards.keyspace.hidden cimport is_hidden
@@ -37,6 +37,7 @@ from shards.keyspace.table cimport (
     table_footprint,
     table_find,
     table_find_bits,
+    table_room,
     table_size,
 )
 from shards.types.dict cimport dict_hash
@@ -65,8 +66,8 @@ cdef int check_entry(Store *store, Entry *entry, uint64_t bucket, uint32_t slot)
     require(key_slot(key, n) == slot or (is_relinking() and former_slot(key, n) == slot),
             "a key is in the wrong slot")
     require(entry_bytes(entry) <= malloc_usable_size(entry), "an entry exceeds its allocation")
-    if entry_has_pointer(entry) or entry_encoding(entry) == ENCODING_INT:
-        require(entry.value_length == 8, "a number or a pointer must have 8 bytes")
+    if entry_encoding(entry) == ENCODING_INT:
+        require(1 <= entry_value_length(entry) <= 8, "an integer must have 1 to 8 bytes")
     if entry_blob(entry) != NULL:
         require(entry_blob(entry).references > 0, "a blob without references")
     return 0
@@ -136,7 +137,7 @@ cdef int check_index(Store *store, Database *database, Table **tables, uint32_t 
             continue
         shown = flagged[0]
         require(table_size(table) > 0, "an empty table is kept")
-        require(table_size(table) <= (<uint64_t>table.mask + 1) * 3 // 4, "a table is too full")
+        require(table_size(table) <= table_room(<size_t>table.mask + 1), "a table is too full")
         check_table(store, database, table, table, slot, expiring, flagged, bytes)
         if table.old != NULL:
             require(table.old.old == NULL, "two resizes at once")
@@ -156,9 +157,9 @@ cdef int check_compressed_in(Table *table, CompressedStrings *found) except -1:
         entry = bucket_entry(bucket)
         if bucket and entry_is_compressed(entry):
             require(entry_type(entry) == TYPE_STRING, "only a string can be compressed")
-            check_compressed(entry_value(entry), entry.value_length)
+            check_compressed(entry_value(entry), entry_value_length(entry))
             found.count += 1
-            found.stored_bytes += entry.value_length
+            found.stored_bytes += entry_value_length(entry)
             found.plain_bytes += entry_string_length(entry)
     return check_compressed_in(table.old, found) if table.old != NULL else 0
 

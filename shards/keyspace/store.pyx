@@ -55,14 +55,17 @@ from shards.keyspace.entry cimport (
     EXPIRE_KEEP,
     EXPIRE_NONE,
     FLAG_EXPIRES,
-    FLAG_LONG_KEY,
+    FLAG_LONG,
     HEADER_BYTES,
     INLINE_BYTES_MAX,
     KEY_LENGTH_BITS,
     KEY_LENGTH_MASK,
+    LENGTHS_BYTES,
+    POINTER_BYTES,
     USES_MASK,
     USES_MAX,
     TYPE_STRING,
+    VALUE_LENGTH_MAX,
     Entry,
     EntryEncoding,
     EntryType,
@@ -80,6 +83,7 @@ from shards.keyspace.entry cimport (
     entry_saving,
     entry_set_kind,
     entry_set_lru,
+    entry_set_pointer,
     entry_set_clock,
     entry_set_uses,
     entry_uses,
@@ -87,6 +91,7 @@ from shards.keyspace.entry cimport (
     entry_string_length,
     entry_type,
     entry_value,
+    entry_value_length,
     prefix_bytes,
 )
 from shards.keyspace.fenwick cimport fenwick_add, fenwick_find, fenwick_next
@@ -135,6 +140,7 @@ cdef extern from *:
     """
     # GCC takes a function that only prefetches for pure, and drops the calls to it in this file.
     void keep_call "shardis_keep_call"() noexcept nogil
+    int redundant_sign_bits "__builtin_clrsbll"(int64_t) noexcept nogil
 
 cdef enum:
     PREFETCHED = 32             # keys of which the places are fetched together
@@ -477,7 +483,7 @@ cdef inline void count_compressed(Database *database, const Entry *entry,
     """Add an entry to the database's compressed strings, or subtract it, if it is one."""
     if unlikely(entry_is_compressed(entry)):
         database.compressed.count += <uint64_t>sign
-        database.compressed.stored_bytes += <uint64_t>sign * entry.value_length
+        database.compressed.stored_bytes += <uint64_t>sign * entry_value_length(entry)
         database.compressed.plain_bytes += <uint64_t>sign * entry_string_length(entry)
 
 
@@ -830,38 +836,44 @@ cdef bint store_clear(Store *store, const Key *key) noexcept:
     return True
 
 
-cdef inline uint32_t key_flags(size_t n, bint expires) noexcept nogil:
+cdef inline uint32_t key_flags(size_t n, size_t value_bytes, bint expires) noexcept nogil:
     cdef uint32_t flags = <uint32_t>(n & KEY_LENGTH_MASK)
     if expires:
         flags |= FLAG_EXPIRES
-    if unlikely(n > KEY_LENGTH_MASK):
-        flags |= FLAG_LONG_KEY
-    return flags
+    if unlikely(n > KEY_LENGTH_MASK or value_bytes > VALUE_LENGTH_MAX):
+        return flags | FLAG_LONG
+    return flags | <uint32_t>value_bytes << KEY_LENGTH_BITS
 
 
-cdef inline void write_key(Entry *entry, uint32_t flags, const char *key, size_t n,
-                           int64_t expire_ms) noexcept nogil:
-    """Everything between the header and the value. The key may lie in this entry already."""
-    cdef char *data = <char *>entry + prefix_bytes(flags)
-    memmove(data, key, n)
-    if unlikely(flags & FLAG_LONG_KEY):
-        store32(data - 4, <uint32_t>(n >> KEY_LENGTH_BITS))
+cdef inline void write_prefix(Entry *entry, uint32_t flags, size_t n, size_t value_bytes,
+                              int64_t expire_ms) noexcept nogil:
+    """The flags, and everything between the header and a key of `n` bytes."""
+    cdef char *key = <char *>entry + prefix_bytes(flags)
+    if unlikely(flags & FLAG_LONG):
+        store32(key - LENGTHS_BYTES, <uint32_t>value_bytes)
+        store32(key - 4, <uint32_t>(n >> KEY_LENGTH_BITS))
     if flags & FLAG_EXPIRES:
         store64(<char *>entry + HEADER_BYTES, <uint64_t>expire_ms)
     entry.key_flags = (entry.key_flags & (EPOCH_MASK | USES_MASK)) | flags
 
 
+cdef inline void write_key(Entry *entry, uint32_t flags, const Key *key, size_t value_bytes,
+                           int64_t expire_ms) noexcept nogil:
+    """Everything before the value. The key may lie in this entry already."""
+    memmove(<char *>entry + prefix_bytes(flags), key.data, key.length)
+    write_prefix(entry, flags, key.length, value_bytes, expire_ms)
+
+
 cdef inline Entry *entry_new(Store *store, Database *database, const Key *key, EntryType type,
                              EntryEncoding encoding, size_t value_bytes,
                              int64_t expire_ms) noexcept nogil:
-    cdef uint32_t flags = key_flags(key.length, expire_ms != EXPIRE_NONE)
+    cdef uint32_t flags = key_flags(key.length, value_bytes, expire_ms != EXPIRE_NONE)
     cdef Entry *entry = <Entry *>pool_alloc(
         &database.pool, prefix_bytes(flags) + key.length + value_bytes)
     entry.lru_type = lru_start(store)
     entry_set_kind(entry, type, encoding)
     entry.key_flags = store.snapshot_epoch << EPOCH_SHIFT
-    entry.value_length = <uint32_t>value_bytes
-    write_key(entry, flags, key.data, key.length, expire_ms)
+    write_key(entry, flags, key, value_bytes, expire_ms)
     return entry
 
 
@@ -928,7 +940,7 @@ cdef Entry *place(Store *store, const Key *key, uint64_t *bucket, EntryType type
     if indexed and not expires:
         unindex_expiry(store, database, key, before)
         indexed = False
-    flags = key_flags(key.length, expires)
+    flags = key_flags(key.length, value_bytes, expires)
     bytes = prefix_bytes(flags) + key.length + value_bytes
     if not fits(before, bytes):
         entry = <Entry *>pool_alloc(&database.pool, bytes)
@@ -937,8 +949,7 @@ cdef Entry *place(Store *store, const Key *key, uint64_t *bucket, EntryType type
         moved(database, key, entry, bucket, indexed)
     entry_set_kind(entry, type, encoding)
     note_write(store, entry)
-    entry.value_length = <uint32_t>value_bytes
-    write_key(entry, flags, key.data, key.length, expire_ms)
+    write_key(entry, flags, key, value_bytes, expire_ms)
     if entry != before:
         pool_free(&database.pool, before)
     if expires and not indexed:
@@ -950,10 +961,31 @@ cdef Entry *place(Store *store, const Key *key, uint64_t *bucket, EntryType type
 
 cdef Entry *set_blob_at(Store *store, const Key *key, uint64_t *bucket, Blob *blob,
                         int64_t expire_ms) noexcept nogil:
-    cdef Entry *entry = place(store, key, bucket, TYPE_STRING, ENCODING_BLOB, 8, expire_ms)
-    store64(entry_value(entry), <uint64_t><size_t>blob)
+    cdef Entry *entry = place(
+        store, key, bucket, TYPE_STRING, ENCODING_BLOB, POINTER_BYTES, expire_ms)
+    entry_set_pointer(entry, ENCODING_BLOB, blob)
     pool_charge(&store.databases[key.database].pool, blob_footprint(blob))
     return entry
+
+
+cdef inline size_t integer_bytes(int64_t value) noexcept nogil:
+    """The fewest that hold it, with its sign."""
+    return <size_t>(8 - redundant_sign_bits(value) // 8)
+
+
+cdef inline Entry *write_integer(Entry *entry, int64_t value) noexcept nogil:
+    cdef char *data = entry_value(entry)
+    cdef size_t i
+    for i in range(entry_value_length(entry)):
+        data[i] = <char>(value >> 8 * i)
+    return entry
+
+
+cdef Entry *set_integer_at(Store *store, const Key *key, uint64_t *bucket, int64_t value,
+                           int64_t expire_ms) noexcept nogil:
+    return write_integer(
+        place(store, key, bucket, TYPE_STRING, ENCODING_INT, integer_bytes(value), expire_ms),
+        value)
 
 
 cdef Entry *set_stored_at(Store *store, const Key *key, uint64_t *bucket, const char *stored,
@@ -974,7 +1006,7 @@ cdef Entry *store_set_compressed(Store *store, const Key *key, const char *value
 
 cdef Entry *store_restore_compressed(Store *store, const Key *key, const Entry *saved) noexcept:
     return set_stored_at(store, key, replaced_bucket(store, key), entry_value(saved),
-                         saved.value_length, entry_expire_ms(saved))
+                         entry_value_length(saved), entry_expire_ms(saved))
 
 
 cdef Entry *store_expand(Store *store, const Key *key, Entry *entry) noexcept:
@@ -1011,9 +1043,7 @@ cdef Entry *store_set_string(Store *store, const Key *key, const char *value, si
         if (form == FORM_SHORTEST and n <= 20 and n > 0
                 and (<uint8_t>(value[0] - 48) <= 9 or value[0] == c'-')
                 and parse_int64(value, n, &number)):
-            entry = place(store, key, bucket, TYPE_STRING, ENCODING_INT, 8, expire_ms)
-            store64(entry_value(entry), <uint64_t>number)
-            return entry
+            return set_integer_at(store, key, bucket, number, expire_ms)
         encoding = ENCODING_EMBSTR
     # The length of a compressed string says whether it is raw.
     if store_compresses(store, n) and form != FORM_PLAIN and (
@@ -1045,12 +1075,10 @@ cdef Entry *store_set_integer(Store *store, const Key *key, int64_t value,
     cdef Entry *entry
     if bucket != NULL and expire_ms == EXPIRE_KEEP:
         entry = bucket_entry(bucket[0])
-        if entry_type(entry) == TYPE_STRING and entry_encoding(entry) == ENCODING_INT:
-            store64(entry_value(entry), <uint64_t>value)
-            return entry
-    entry = place(store, key, bucket, TYPE_STRING, ENCODING_INT, 8, expire_ms)
-    store64(entry_value(entry), <uint64_t>value)
-    return entry
+        if (entry_type(entry) == TYPE_STRING and entry_encoding(entry) == ENCODING_INT
+                and integer_bytes(value) <= entry_value_length(entry)):
+            return write_integer(entry, value)
+    return set_integer_at(store, key, bucket, value, expire_ms)
 
 
 cdef Entry *store_set_blob(Store *store, const Key *key, Blob *blob, int64_t expire_ms) noexcept:
@@ -1084,7 +1112,7 @@ cdef char *open_blob(Store *store, const Key *key, uint64_t *bucket, size_t leng
         pool_discharge(&database.pool, blob_footprint(blob))
         blob = blob_take_over(blob)
         pool_charge(&database.pool, blob_footprint(blob))
-        store64(entry_value(entry), <uint64_t><size_t>blob)
+        entry_set_pointer(entry, ENCODING_BLOB, blob)
     data = entry_string(entry, scratch, &n)
     if blob != NULL:
         before_range(&database.pool, blob, EDIT_BYTES, first, changing)
@@ -1114,7 +1142,8 @@ cdef char *open_inline(Store *store, const Key *key, uint64_t *bucket, size_t le
     cdef Entry *before = bucket_entry(bucket[0])
     cdef Entry *entry = before
     cdef bint indexed = before.key_flags & FLAG_EXPIRES != 0
-    cdef size_t head = <size_t>(entry_value(before) - <char *>before)
+    cdef uint32_t flags = key_flags(key.length, length, indexed)
+    cdef size_t old_prefix = prefix_bytes(before.key_flags), head = prefix_bytes(flags) + key.length
     cdef size_t n, room
     cdef char scratch[24]
     cdef bint is_encoded = entry_encoding(before) == ENCODING_INT or entry_is_compressed(before)
@@ -1127,12 +1156,15 @@ cdef char *open_inline(Store *store, const Key *key, uint64_t *bucket, size_t le
         entry = <Entry *>pool_resize(&database.pool, before, head + room)
         if entry != before:
             moved(database, key, entry, bucket, indexed)
+    if unlikely(prefix_bytes(flags) != old_prefix):
+        memmove(<char *>entry + prefix_bytes(flags), <char *>entry + old_prefix,
+                key.length + (0 if is_encoded else n))
     if is_encoded:
         memcpy(<char *>entry + head, data, n)
     if length > n:
         memset(<char *>entry + head + n, 0, length - n)
     entry_set_kind(entry, TYPE_STRING, ENCODING_RAW)
-    entry.value_length = <uint32_t>length
+    write_prefix(entry, flags, key.length, length, entry_expire_ms(entry))
     return <char *>entry + head
 
 
@@ -1209,8 +1241,8 @@ cdef Entry *store_set_value(Store *store, const Key *key, EntryType type, EntryE
     cdef Entry *entry
     if unlikely(store.types[<int>type].free == NULL):
         fatal("unregistered value type")
-    entry = place(store, key, replaced_bucket(store, key), type, encoding, 8, expire_ms)
-    store64(entry_value(entry), <uint64_t><size_t>value)
+    entry = place(store, key, replaced_bucket(store, key), type, encoding, POINTER_BYTES, expire_ms)
+    entry_set_pointer(entry, encoding, value)
     cdef Database *database = store.databases[key.database]
     reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
     tell_stored(database, entry)
@@ -1294,13 +1326,14 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
         if entry_has_pointer(before):
             before_range(&home.pool, entry_pointer(before), EDIT_RENAME, target.slot, 0)
     entry = entry_new(store, database, target, entry_type(before), entry_encoding(before),
-                      before.value_length, entry_expire_ms(before))
-    memcpy(entry_value(entry), entry_value(before), before.value_length)
-    count_compressed(database, entry, 1)
-    if copy:
-        if entry_has_pointer(before):
-            store64(entry_value(entry), <uint64_t><size_t>payload_copy(home, database, before))
+                      entry_value_length(before), entry_expire_ms(before))
+    if entry_has_pointer(before):
+        entry_set_pointer(entry, entry_encoding(before),
+                          payload_copy(home, database, before) if copy else entry_pointer(before))
     else:
+        memcpy(entry_value(entry), entry_value(before), entry_value_length(before))
+    count_compressed(database, entry, 1)
+    if not copy:
         bytes = payload_bytes(home, before)
         count_compressed(home, before, -1)
         entry_set_uses(entry, entry_uses(before))

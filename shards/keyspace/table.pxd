@@ -7,7 +7,7 @@ none. Larger tables take the hash from the key again.
 
 Invariants (checked by shards/keyspace/invariants.pyx)
 1. No empty bucket lies between an entry's home and its place: linear probing, and deletion shifts
-   back. Load is at most 3/4; a table is freed when empty and shrinks below 1/8.
+   back. It has at most `table_room` entries, is freed when empty and shrinks below 1/8.
 2. While `old` is set, the table is being resized in steps: an entry is in one of the two, and
    lookups search both. Inserts go to the new table. Every insert and delete moves some whole
    clusters of `old`, so neither table ever breaks a probe sequence. Lookups move nothing: reading
@@ -39,6 +39,7 @@ cdef enum:
     TAG_MASK = 0xFFFFF
     TABLE_MAP_BYTES = 1048576       # larger ones are mapped: no stall to zero them
     DROP_BUCKETS = 32768            # of an emptied old table, given back at a time
+    DENSE_BUCKETS_MAX = 16          # two cache lines, in which a long probe is still cheap
     SPARSE_MAX = 16                 # buckets that table_neighbours looks at for each one wanted
 
 cdef struct Table:                  # the header; the buckets follow
@@ -106,6 +107,11 @@ cdef inline size_t bucket_home(const TableRules *rules, uint64_t bucket,
 
 cdef inline size_t table_bytes(size_t buckets) noexcept nogil:
     return sizeof(Table) + buckets * sizeof(uint64_t)
+
+
+cdef inline size_t table_room(size_t buckets) noexcept nogil:
+    """The most entries for so many buckets: 3/4, or 7/8 in a small table."""
+    return buckets * (7 if buckets <= DENSE_BUCKETS_MAX else 6) // 8
 
 
 cdef inline uint64_t table_footprint(const Table *table) noexcept nogil:
@@ -254,7 +260,7 @@ cdef inline void table_insert(Pool *pool, const TableRules *rules, Table **place
     elif unlikely(table.old != NULL):
         table_step(pool, rules, table, rules.step)
     size = <size_t>table.mask + 1
-    if unlikely(table_size(table) + 1 > size - size // 4):
+    if unlikely(table_size(table) + 1 > table_room(size)):
         while table.old != NULL:    # only if steps are set too small to keep up
             table_step(pool, rules, table, size)
         table_resize(pool, rules, place, size * 2)

@@ -10,7 +10,7 @@ from shards.execution.undo.records cimport UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport (
     Entry, entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer,
     entry_integer, entry_is_compressed, entry_lru, entry_pointer, entry_set_lru, entry_set_pointer,
-    entry_type, entry_value,
+    entry_type, entry_value, entry_value_length,
 )
 from shards.keyspace.field_index cimport reindex_fields
 from shards.keyspace.handover cimport FLAG_OFFERED, FLAG_TAKEN
@@ -189,7 +189,7 @@ cdef void reinsert(Store *store, const Key *key, const Saved *saved) noexcept:
     elif entry_is_compressed(entry):
         store_restore_compressed(store, key, entry)
     else:
-        store_set_string(store, key, entry_value(entry), entry.value_length, expire_ms,
+        store_set_string(store, key, entry_value(entry), entry_value_length(entry), expire_ms,
                          FORM_TEXT if encoding == ENCODING_EMBSTR else FORM_PLAIN)
 
 

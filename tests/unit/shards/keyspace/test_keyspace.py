@@ -73,7 +73,7 @@ def test_a_value_comes_back_in_the_encoding_redis_gives_it(
 
 
 @pytest.mark.parametrize(
-    "length", [0, 1, 23, 255, 65536, 2**20 - 1, 2**20, 2**24 - 1, 2**24, 2**24 + 7]
+    "length", [0, 1, 23, 255, 256, 65536, 2**20 - 1, 2**20, 2**24 - 1, 2**24, 2**24 + 7]
 )
 def test_a_key_may_be_of_any_length(keyspace: Keyspace, length: int) -> None:
     key = b"k" * length
@@ -88,6 +88,38 @@ def test_a_key_may_be_of_any_length(keyspace: Keyspace, length: int) -> None:
     keyspace.check()
     assert keyspace.delete(0, key)
     assert keyspace.delete(0, other)
+
+
+@pytest.mark.parametrize("key", [b"", b"k" * 255, b"k" * 256], ids=len)
+@pytest.mark.parametrize("expire_ms", [-1, NOW_MS + 10])
+@pytest.mark.parametrize("start", [b"-7", b"x" * 4093, b"x" * 65535], ids=len)
+def test_a_string_grows_past_the_lengths_that_the_header_holds(keyspace, key, expire_ms, start):
+    keyspace.set_string(0, key, start, expire_ms)
+    value = start
+    for more in b"a", b"b", b"c", b"d" * 4095, b"e":
+        value += more
+        keyspace.append(0, key, more)
+        keyspace.copy(0, key, b"copy", 1)
+        assert keyspace.read_string(0, key) == keyspace.read_string(1, b"copy") == value
+        assert keyspace.expire_ms(0, key) == expire_ms
+        keyspace.check()
+    keyspace.set_string(0, key, b"short", -2)
+    assert (keyspace.read_string(0, key), keyspace.expire_ms(0, key)) == (b"short", expire_ms)
+    keyspace.check()
+
+
+@pytest.mark.parametrize("key", [b"", b"views:1234567", b"k" * 256], ids=len)
+def test_an_integer_of_any_width_replaces_any_other(keyspace, key):
+    edges = [sign * 2 ** (8 * n - 1) + off for n in range(1, 9) for sign in (1, -1) for off in (0, -1)]
+    numbers = [0, *(number for number in edges if -(2**63) <= number < 2**63)]
+    for first in numbers:
+        for second in numbers:
+            keyspace.set_string(0, key, b"%d" % first, NOW_MS + 10)
+            assert keyspace.read_string(0, key) == b"%d" % first
+            methods.set_integer(keyspace, 0, key, second, -2)
+            assert keyspace.read_string(0, key) == b"%d" % second
+            assert keyspace.expire_ms(0, key) == NOW_MS + 10
+        keyspace.check()
 
 
 def test_a_missing_key_is_none_or_nothing(keyspace: Keyspace) -> None:
