@@ -1,41 +1,46 @@
 """Native handlers that compute a sorted set: unions, intersections, differences and ZRANGESTORE.
 
-The result is a copy of its members, so a destination may also be a source.
+A result borrows its members from the sources. It is built in full before it replaces the
+destination, which may therefore be a source too.
 """
 
 from libc.math cimport NAN, isnan
-from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, qsort
-from libc.string cimport memcmp, memset
+from libc.stdint cimport UINT32_MAX, int64_t, uint32_t, uint64_t
+from libc.stdlib cimport calloc, free, malloc, qsort
+from libc.string cimport memcmp, memcpy, memset
 
-from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
-from protocol.native cimport compare_bytes, out_of_memory
+from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
+from protocol.native cimport compare_bytes, fatal, out_of_memory, unlikely
 from protocol.numbers cimport parse_double
-from protocol.reply cimport reply_bulk, reply_header, reply_integer
+from protocol.reply cimport reply_header, reply_integer
 from shards.commands.arguments_native cimport (
     fail, fail_naming, fail_syntax, read_at_least, read_integer,
 )
 from shards.commands.common_native cimport is_word, reply_wrong_type
-from shards.commands.zset_native cimport RANGE_ANY, RangeQuery, read_query, reply_double, seek_query
+from shards.commands.zset_native cimport RANGE_ANY, RangeQuery, read_query, reply_member, seek_query
 from shards.kernels.ranking cimport Ranked, rank, ranking_new, score_key
 from shards.keyspace.entry cimport TYPE_SET, TYPE_ZSET, Entry, entry_type
-from shards.keyspace.store cimport Key, Store, store_clear, store_hash, store_read, store_write
+from shards.keyspace.store cimport Key, Store, store_clear, store_read, store_write
 from shards.lane.events cimport (
     EVENT_DEL, EVENT_NONE, EVENT_ZDIFFSTORE, EVENT_ZINTERSTORE, EVENT_ZRANGESTORE,
     EVENT_ZUNIONSTORE, Event,
 )
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed
+from shards.memory.siphash cimport siphash13
+from shards.types.kinds cimport ENCODING_LISTPACK
 from shards.types.listpack cimport Element, element_text
+from shards.types.scoreleaf cimport Scored
 from shards.types.set cimport Set, SetIterator, set_has, set_length, set_next
 from shards.types.zset cimport (
-    SortedCursor, SortedItem, SortedSet, sorted_append, sorted_find, sorted_finish, sorted_item,
-    sorted_length, sorted_seek_rank, sorted_step,
+    SortedCursor, SortedItem, SortedSet, sorted_fill, sorted_find, sorted_item, sorted_length,
+    sorted_seek_rank, sorted_step,
 )
 from shards.views.set cimport set_load
 from shards.views.zset cimport sorted_fresh, sorted_keep, sorted_of, sorted_open
 
 cdef enum:
     SLOTS_MIN = 64
+    DIGITS_BYTES = 1000
 
 cdef enum Operation:
     UNION
@@ -69,25 +74,24 @@ cdef struct Query:
     bint with_scores
     int64_t limit               # 0: none
 
-cdef struct Member:
-    size_t offset               # in Result.names, which moves as it grows
-    const char *name            # set by `finish`
-    size_t length
-    uint64_t hash
-    double score                # NaN: removed
+cdef struct Digits:             # the text of members that their sources store as integers
+    Digits *previous
+    size_t used
+    char data[DIGITS_BYTES]
 
-cdef struct Result:             # zeroed: empty. It holds at most the sources' distinct members
-    Buffer names
-    Buffer members              # of Member
+cdef struct Result:             # it holds at most the sources' distinct members
+    const uint64_t *seed        # of sorted sets, so that a stored result needs no second hash
+    Buffer members              # of Scored. A score of NaN: removed
+    Digits *digits
     size_t count
-    size_t *slots               # an open-addressing index for `find`: a member's position + 1
+    uint32_t *slots             # an open-addressing index for `find`: a member's position + 1
     size_t slot_count
-    Ranked *order               # the members that remain; set by `finish`
+    bint is_hashed              # the members were added by `find`
 
 
 # Sources
 
-cdef bint next_item(const Source *source, Reader *reader, SortedItem *item) noexcept nogil:
+cdef inline bint next_item(const Source *source, Reader *reader, SortedItem *item) noexcept nogil:
     cdef Element element
     if reader.position == source.length:
         return False
@@ -196,104 +200,137 @@ cdef bint read_options(const Argv *argv, uint32_t at, Operation operation, bint 
 
 # Results
 
-cdef inline Member *member_at(const Result *result, size_t position) noexcept nogil:
-    return <Member *>result.members.data + position
+cdef inline Result new_result(const Store *store) noexcept nogil:
+    return Result(&store.zset_rules.seed[0], Buffer(NULL, 0, 0), NULL, 0, NULL, 0, False)
 
 
-cdef void append(Result *result, const SortedItem *item, double score,
-                 uint64_t hash) noexcept nogil:
-    cdef Member member = Member(result.names.used, NULL, item.length, hash, score)
-    buffer_reserve(&result.names, item.length + 1)      # allocated even for an empty name
-    buffer_append(&result.names, item.member, item.length)
-    buffer_append(&result.members, <const char *>&member, sizeof(Member))
+cdef inline Scored *member_at(const Result *result, size_t position) noexcept nogil:
+    return <Scored *>result.members.data + position
+
+
+cdef const char *keep_digits(Result *result, const SortedItem *item) noexcept nogil:
+    cdef Digits *digits = result.digits
+    if digits == NULL or digits.used + item.length > DIGITS_BYTES:
+        digits = <Digits *>malloc(sizeof(Digits))
+        if digits == NULL:
+            out_of_memory(sizeof(Digits))
+        digits.previous, digits.used = result.digits, 0
+        result.digits = digits
+    digits.used += item.length
+    return <const char *>memcpy(digits.data + digits.used - item.length, item.member, item.length)
+
+
+cdef inline void append(Result *result, const SortedItem *item, double score,
+                        uint64_t hash) noexcept nogil:
+    cdef const char *name = item.member
+    if unlikely(name == item.scratch):
+        name = keep_digits(result, item)
+    (<Scored *>buffer_reserve(&result.members, sizeof(Scored)))[0] = Scored(
+        name, item.length, score, hash)
+    result.members.used += sizeof(Scored)
     result.count += 1
 
 
-cdef void grow_index(Result *result) noexcept nogil:
+cdef inline size_t home_slot(const Result *result, uint64_t hash) noexcept nogil:
+    """A set is read in the order of the low bits, which would make linear probing quadratic."""
+    return (hash >> 32) & (result.slot_count - 1)
+
+
+cdef void grow_index(Result *result, size_t count) noexcept nogil:
+    """Make room for `count` members in all."""
     cdef size_t i, at
+    if count >= UINT32_MAX:
+        fatal("a sorted set has too many members")
     free(result.slots)
-    result.slot_count = max(2 * result.slot_count, <size_t>SLOTS_MIN)
-    result.slots = <size_t *>calloc(result.slot_count, sizeof(size_t))
+    result.slot_count = SLOTS_MIN
+    while result.slot_count <= 2 * count:
+        result.slot_count *= 2
+    result.slots = <uint32_t *>calloc(result.slot_count, sizeof(uint32_t))
     if result.slots == NULL:
-        out_of_memory(result.slot_count * sizeof(size_t))
+        out_of_memory(result.slot_count * sizeof(uint32_t))
+    result.is_hashed = True
     for i in range(result.count):
-        at = member_at(result, i).hash & (result.slot_count - 1)
+        at = home_slot(result, member_at(result, i).hash)
         while result.slots[at]:
             at = (at + 1) & (result.slot_count - 1)
-        result.slots[at] = i + 1
+        result.slots[at] = <uint32_t>(i + 1)
 
 
-cdef Member *find(const Store *store, Result *result, const SortedItem *item,
-                  bint adds) noexcept nogil:
+cdef inline Scored *find(Result *result, const SortedItem *item, bint adds) noexcept nogil:
     """The member of that name, or NULL. With `adds`, a missing one is added with its score."""
-    cdef uint64_t hash = store_hash(store, item.member, item.length)
-    cdef Member *member
-    if 2 * result.count >= result.slot_count:
-        grow_index(result)
-    cdef size_t at = hash & (result.slot_count - 1)
+    cdef uint64_t hash = siphash13(result.seed, item.member, item.length)
+    cdef Scored *member
+    if unlikely(2 * result.count >= result.slot_count):
+        grow_index(result, result.count)
+    cdef size_t at = home_slot(result, hash)
     while result.slots[at]:
         member = member_at(result, result.slots[at] - 1)
         if member.hash == hash and member.length == item.length and memcmp(
-                result.names.data + member.offset, item.member, item.length) == 0:
+                member.member, item.member, item.length) == 0:
             return member
         at = (at + 1) & (result.slot_count - 1)
     if adds:
         append(result, item, item.score, hash)
-        result.slots[at] = result.count
+        result.slots[at] = <uint32_t>result.count
     return NULL
 
 
 cdef int by_name(const void *left, const void *right) noexcept nogil:
-    cdef const Member *a = <const Member *>left
-    cdef const Member *b = <const Member *>right
-    return compare_bytes(a.name, a.length, b.name, b.length)
+    cdef const Scored *a = <const Scored *>left
+    cdef const Scored *b = <const Scored *>right
+    return compare_bytes(a.member, a.length, b.member, b.length)
 
 
-cdef void finish(Result *result, bint is_sorted) noexcept nogil:
+cdef void sort(Result *result) noexcept nogil:
     """Drop the removed members and sort the rest. Nothing can be added or found afterwards."""
+    cdef Ranked *order = ranking_new(result.count)
+    cdef Buffer sorted = Buffer(NULL, 0, 0)
     cdef size_t i, kept = 0
-    cdef Member *member
+    cdef Scored *member
     free(result.slots)
-    result.order = ranking_new(result.count)
     for i in range(result.count):
         member = member_at(result, i)
         if not isnan(member.score):
-            member.name = result.names.data + member.offset
-            result.order[kept] = Ranked(score_key(member.score), member)
+            order[kept] = Ranked(score_key(member.score), member)
             kept += 1
-    result.count = kept
-    if not is_sorted:
-        rank(result.order, kept, kept, by_name)
+    rank(order, kept, kept, by_name)
+    member = <Scored *>buffer_reserve(&sorted, kept * sizeof(Scored))
+    for i in range(kept):
+        member[i] = (<const Scored *>order[i].item)[0]
+    free(order)
+    buffer_free(&result.members)
+    result.members, result.count = sorted, kept
 
 
-cdef inline const Member *ranked_at(const Result *result, size_t position) noexcept nogil:
-    return <const Member *>result.order[position].item
+cdef void reverse(Result *result) noexcept nogil:
+    cdef Scored *members = member_at(result, 0)
+    cdef size_t i, last = result.count - 1
+    for i in range(result.count // 2):
+        members[i], members[last - i] = members[last - i], members[i]
 
 
 cdef void release(Result *result) noexcept nogil:
-    buffer_free(&result.names)
+    cdef Digits *digits
     buffer_free(&result.members)
-    free(result.order)
+    while result.digits != NULL:
+        digits, result.digits = result.digits, result.digits.previous
+        free(digits)
 
 
 cdef void reply_result(const Result *result, bint with_scores, int resp,
                        Buffer *out) noexcept nogil:
-    cdef const Member *member
+    cdef const Scored *member
     cdef size_t i
     reply_header(out, c"*", <int64_t>result.count * (2 if with_scores and resp == 2 else 1))
     for i in range(result.count):
-        member = ranked_at(result, i)
-        if with_scores and resp > 2:
-            reply_header(out, c"*", 2)
-        reply_bulk(out, member.name, member.length)
-        if with_scores:
-            reply_double(out, resp, member.score)
+        member = member_at(result, i)
+        reply_member(out, resp, member.member, member.length, member.score, with_scores)
 
 
-cdef void store_result(Shard *shard, const Arg *name, const Result *result, Event event,
+cdef void store_result(Shard *shard, const Arg *name, Result *result, Event event,
                        Buffer *out) noexcept:
     """Replace a key of any type. An empty result deletes it."""
-    cdef const Member *member
+    cdef Scored *members = member_at(result, 0)
     cdef SortedSet set
     cdef Key key
     cdef size_t i, longest = 0
@@ -302,14 +339,14 @@ cdef void store_result(Shard *shard, const Arg *name, const Result *result, Even
     if result.count == 0:
         shard_changed(shard, &key, EVENT_DEL, store_clear(shard.store, &key))
         return
-    store_write(shard.store, &key)
     for i in range(result.count):
-        longest = max(longest, ranked_at(result, i).length)
+        longest = max(longest, members[i].length)
     sorted_fresh(shard.store, key.database, &set, result.count, longest)
-    for i in range(result.count):
-        member = ranked_at(result, i)
-        sorted_append(&set, member.score, member.name, member.length)
-    sorted_finish(&set)
+    if set.encoding != ENCODING_LISTPACK and not result.is_hashed:
+        for i in range(result.count):
+            members[i].hash = siphash13(result.seed, members[i].member, members[i].length)
+    sorted_fill(&set, members, result.count)
+    store_write(shard.store, &key)
     sorted_keep(shard.store, &key, NULL, &set)
     shard_changed(shard, &key, event, 1)
 
@@ -333,17 +370,21 @@ cdef inline double aggregated(const Query *query, double score, double other) no
     return or_zero(score + other)
 
 
-cdef void unite(const Store *store, const Query *query, Result *result) noexcept nogil:
+cdef void unite(const Query *query, Result *result) noexcept nogil:
     """O(members of all)"""
     cdef Reader reader
     cdef SortedItem item
-    cdef Member *member
+    cdef Scored *member
     cdef uint32_t i
+    cdef size_t expected = query.sources[query.count - 1].length
+    if query.count > 1:
+        expected += query.sources[query.count - 2].length
+    grow_index(result, min(expected, <size_t>UINT32_MAX - 1))
     for i in range(query.count):
         memset(&reader, 0, sizeof(reader))
         while next_item(&query.sources[i], &reader, &item):
             item.score = or_zero(weighted(query, &query.sources[i], item.score))
-            member = find(store, result, &item, True)
+            member = find(result, &item, True)
             if member != NULL:
                 member.score = aggregated(query, member.score, item.score)
 
@@ -371,12 +412,12 @@ cdef int64_t intersect(const Query *query, Result *result) noexcept nogil:
     return found
 
 
-cdef void subtract(const Store *store, const Query *query, Result *result) noexcept nogil:
+cdef void subtract(const Query *query, Result *result) noexcept nogil:
     """Each other source is probed or read, whichever is less work. O(members of all) at most"""
     cdef const Source *first = &query.sources[0]
     cdef Reader reader
     cdef SortedItem item
-    cdef Member *member
+    cdef Scored *member
     cdef double score
     cdef uint32_t i, larger = 1     # the others are sorted by size; this is the first probed one
     while larger < query.count and 2 * query.sources[larger].length <= first.length:
@@ -390,12 +431,12 @@ cdef void subtract(const Store *store, const Query *query, Result *result) noexc
             if larger == 1:
                 append(result, &item, item.score, 0)
             else:
-                find(store, result, &item, True)
+                find(result, &item, True)
     cdef size_t left = result.count
     for i in range(1, larger):
         memset(&reader, 0, sizeof(reader))
         while left and next_item(&query.sources[i], &reader, &item):
-            member = find(store, result, &item, False)
+            member = find(result, &item, False)
             if member != NULL and not isnan(member.score):
                 member.score = NAN
                 left -= 1
@@ -403,20 +444,19 @@ cdef void subtract(const Store *store, const Query *query, Result *result) noexc
 
 cdef void evaluate(Shard *shard, const Argv *argv, Query *query, Operation operation, Event event,
                    Buffer *out) noexcept:
-    cdef Result result
+    cdef Result result = new_result(shard.store)
     cdef uint32_t fixed = operation == DIFFERENCE
     qsort(query.sources + fixed, query.count - fixed, sizeof(Source), by_size)
     if operation == CARDINALITY:
         reply_integer(out, intersect(query, NULL))
         return
-    memset(&result, 0, sizeof(result))
     if operation == UNION:
-        unite(shard.store, query, &result)
+        unite(query, &result)
     elif operation == INTERSECTION:
         intersect(query, &result)
     else:
-        subtract(shard.store, query, &result)
-    finish(&result, False)
+        subtract(query, &result)
+    sort(&result)
     if event == EVENT_NONE:
         reply_result(&result, query.with_scores, shard.resp, out)
     else:
@@ -476,7 +516,7 @@ cdef int zdiffstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 cdef int zrangestore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef RangeQuery query
-    cdef Result result
+    cdef Result result = new_result(shard.store)
     cdef SortedSet set
     cdef SortedCursor cursor
     cdef SortedItem item
@@ -489,13 +529,14 @@ cdef int zrangestore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if not right:
         return reply_wrong_type(out)
     cdef uint64_t count = seek_query(&set, &query, &cursor) if entry != NULL else 0
-    memset(&result, 0, sizeof(result))
+    buffer_reserve(&result.members, count * sizeof(Scored))
     while result.count < count:
         if result.count:
             sorted_step(&cursor, query.backwards)
         sorted_item(&cursor, &item)
         append(&result, &item, item.score, 0)
-    finish(&result, not query.backwards)
+    if query.backwards:
+        reverse(&result)
     store_result(shard, &argv.args[1], &result, EVENT_ZRANGESTORE, out)
     release(&result)
     return NATIVE_DONE

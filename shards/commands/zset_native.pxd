@@ -30,3 +30,6 @@ cdef bint read_query(const Argv *argv, uint32_t at, RangeBy by, bint backwards, 
 # Count the matching members, and put the cursor at the first if there is one. O(log n + m)
 cdef uint64_t seek_query(const SortedSet *set, const RangeQuery *query,
                          SortedCursor *cursor) noexcept nogil
+# An element of a range's reply: with its score, that is two in RESP2 and a pair in RESP3.
+cdef void reply_member(Buffer *out, int resp, const char *member, size_t n, double score,
+                       bint with_score) noexcept nogil

@@ -2,9 +2,10 @@
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
-from libc.string cimport memset
+from libc.string cimport memmove, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
+from protocol.copying cimport copy_bytes
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_double, parse_double
 from protocol.reply cimport (
@@ -35,8 +36,8 @@ from shards.arguments.ranges cimport lex_end, score_end
 from shards.types.scoretree cimport BY_LEX, BY_SCORE, ZsetRange
 from shards.types.zset cimport (
     ADD_GT, ADD_INCREMENT, ADD_INSERTED, ADD_LT, ADD_NAN, ADD_NX, ADD_REFUSED, ADD_UPDATED, ADD_XX,
-    Added, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_count_range, sorted_expect,
-    sorted_find, sorted_goes_on, sorted_item, sorted_length, sorted_random, sorted_remove,
+    Added, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_count_ahead, sorted_count_range,
+    sorted_expect, sorted_find, sorted_item, sorted_length, sorted_random, sorted_remove,
     sorted_remove_at, sorted_remove_range, sorted_remove_ranks, sorted_seek_range,
     sorted_seek_rank, sorted_step,
 )
@@ -44,26 +45,66 @@ from shards.views.zset cimport sorted_fresh, sorted_keep, sorted_keep_rest, sort
 
 cdef enum:
     DOUBLE_BYTES_MAX = 128
+    FRAME_BYTES_MAX = 32            # what RESP puts around a member and its score
+    SHORT_BYTES_MAX = 99            # a length of two digits
     SAMPLED_MAX = 512               # members of a set that is walked for a sample
     SCORES_KEPT = 32                # of a ZADD, read once; more are read twice
 
 
+cdef inline char *put_line_end(char *at) noexcept nogil:
+    at[0], at[1] = c"\r", c"\n"
+    return at + 2
+
+
+cdef inline char *put_short_header(char *at, size_t n) noexcept nogil:
+    """The header of a bulk string of at most SHORT_BYTES_MAX. Returns its end."""
+    at[0] = c"$"
+    at[1] = <char>(c"0" + n // 10)
+    at += 1 + (n > 9)
+    at[0] = <char>(c"0" + n % 10)
+    return put_line_end(at + 1)
+
+
+cdef inline char *put_double(char *at, int resp, double value) noexcept nogil:
+    """Format it in place. For RESP2 that takes a guess at the length of the header."""
+    if resp > 2:
+        at[0] = c","
+        return put_line_end(at + 1 + format_double(at + 1, value))
+    cdef char *text = at + 4 + (value >= 1e9)
+    cdef size_t n = <size_t>format_double(text, value)
+    if text != at + 4 + (n > 9):
+        memmove(at + 4 + (n > 9), text, n)
+    return put_line_end(put_short_header(at, n) + n)
+
+
 cdef void reply_double(Buffer *out, int resp, double value) noexcept nogil:
     """A score: a bulk string in RESP2, a double in RESP3."""
-    cdef char *start = buffer_reserve(out, DOUBLE_BYTES_MAX + 16)
-    cdef char text[DOUBLE_BYTES_MAX]
+    cdef char *end = put_double(
+        buffer_reserve(out, DOUBLE_BYTES_MAX + FRAME_BYTES_MAX), resp, value)
+    out.used = <size_t>(end - out.data)
+
+
+cdef inline void write_member(Buffer *out, int resp, const char *member, size_t n, double score,
+                              bint with_score, bint is_nested) noexcept nogil:
+    cdef size_t room = SHORT_BYTES_MAX + DOUBLE_BYTES_MAX + FRAME_BYTES_MAX
     cdef char *at
-    cdef size_t n
-    if resp == 2:
-        n = <size_t>format_double(text, value)
-        reply_bulk(out, text, n)
-        return
-    start[0] = c","
-    at = start + 1
-    at += format_double(at, value)
-    at[0] = c"\r"
-    at[1] = c"\n"
-    out.used += <size_t>(at + 2 - start)
+    if is_nested:
+        buffer_append(out, b"*2\r\n", 4)
+    if likely(n <= SHORT_BYTES_MAX):
+        at = put_short_header(buffer_reserve(out, room), n)
+        copy_bytes(at, member, n)
+        at = put_line_end(at + n)
+    else:
+        reply_bulk(out, member, n)
+        at = buffer_reserve(out, room)
+    if with_score:
+        at = put_double(at, resp, score)
+    out.used = <size_t>(at - out.data)
+
+
+cdef void reply_member(Buffer *out, int resp, const char *member, size_t n, double score,
+                       bint with_score) noexcept nogil:
+    write_member(out, resp, member, n, score, with_score, with_score and resp > 2)
 
 
 cdef inline void reply_empty(Buffer *out) noexcept nogil:
@@ -303,11 +344,8 @@ cdef void reply_members(Buffer *out, int resp, SortedCursor *cursor, uint64_t co
                  <int64_t>(count * 2 if with_scores and resp == 2 else count))
     while count:
         sorted_item(cursor, &item)
-        if with_scores and resp > 2:
-            buffer_append(out, b"*2\r\n", 4)
-        reply_bulk(out, item.member, item.length)
-        if with_scores:
-            reply_double(out, resp, item.score)
+        write_member(out, resp, item.member, item.length, item.score, with_scores,
+                     with_scores and resp > 2)
         count -= 1
         if count:
             sorted_step(cursor, backwards)
@@ -318,16 +356,17 @@ cdef void take(Shard *shard, const Key *key, Entry *entry, SortedSet *set, Buffe
     """Remove so many members, which there are, from an end, and write them and their scores."""
     cdef SortedCursor cursor
     cdef SortedItem item
-    cdef uint64_t left = count
-    while left:
-        sorted_seek_rank(set, sorted_length(set) - 1 if last else 0, &cursor)
+    cdef uint64_t i, length = sorted_length(set)
+    sorted_seek_rank(set, length - 1 if last else 0, &cursor)
+    for i in range(count):
+        if i:
+            sorted_step(&cursor, last)
         sorted_item(&cursor, &item)
-        if nested:
-            buffer_append(out, b"*2\r\n", 4)
-        reply_bulk(out, item.member, item.length)
-        reply_double(out, shard.resp, item.score)
+        write_member(out, shard.resp, item.member, item.length, item.score, True, nested)
+    if count == 1:
         sorted_remove_at(set, &cursor)
-        left -= 1
+    else:
+        sorted_remove_ranks(set, length - count if last else 0, length - 1 if last else count - 1)
     nested = sorted_keep_rest(shard.store, key, entry, set)
     shard_changed(shard, key, EVENT_ZPOPMAX if last else EVENT_ZPOPMIN, count)
     if nested:
@@ -494,9 +533,7 @@ cdef bint read_query(const Argv *argv, uint32_t at, RangeBy by, bint backwards, 
 
 cdef uint64_t seek_query(const SortedSet *set, const RangeQuery *query,
                          SortedCursor *cursor) noexcept nogil:
-    cdef int64_t first, last, length, count = 0
-    cdef SortedCursor ahead
-    cdef bint more = True
+    cdef int64_t first, last, length
     if query.by_rank:
         first, last, length = query.first, query.last, <int64_t>sorted_length(set)
         if not clamp_range(length, &first, &last):
@@ -506,11 +543,7 @@ cdef uint64_t seek_query(const SortedSet *set, const RangeQuery *query,
     if query.offset < 0 or query.limit == 0 or not sorted_seek_range(
             set, &query.range, query.backwards, <uint64_t>query.offset, cursor):
         return 0
-    ahead = cursor[0]
-    while more and count != query.limit and sorted_goes_on(&query.range, &ahead, query.backwards):
-        count += 1
-        more = sorted_step(&ahead, query.backwards)
-    return <uint64_t>count
+    return sorted_count_ahead(&query.range, cursor, query.backwards, <uint64_t>query.limit)
 
 
 cdef int show_range(Shard *shard, const Argv *argv, Buffer *out, RangeBy by,
@@ -623,11 +656,7 @@ cdef size_t reply_drawn(Buffer *out, int resp, const SortedCursor *cursor,
     """Returns the length of the member."""
     cdef SortedItem item
     sorted_item(cursor, &item)
-    if with_scores and resp > 2:
-        buffer_append(out, b"*2\r\n", 4)
-    reply_bulk(out, item.member, item.length)
-    if with_scores:
-        reply_double(out, resp, item.score)
+    reply_member(out, resp, item.member, item.length, item.score, with_scores)
     return item.length
 
 

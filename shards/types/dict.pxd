@@ -133,11 +133,16 @@ cdef void dict_visit(const Dict *dict, const Block *block, DictVisit visit,
 # Of a set: a new one with the members that `keep` wants. It hashes none of them. O(n)
 cdef Dict *dict_filter(Pool *pool, const Dict *dict, void *context,
                        bint (*keep)(void *, const DictItem *) noexcept nogil) noexcept nogil
+# Of two sets: visit the members of `dict` that `other` has too, in the order of dict_next, until
+# `visit` returns False. O(members of `dict`)
+cdef void dict_intersect(const Dict *dict, const Dict *other, void *context,
+                         bint (*visit)(void *, const DictItem *) noexcept nogil) noexcept nogil
 # The bucket that dict_scan would visit. The cursor advances.
 cdef uint32_t dict_scan_bucket(const Dict *dict, uint64_t *cursor) noexcept nogil
 
-# Size an empty dict exactly for references with these hashes, which must be inserted next.
-cdef void dict_reserve_references(Pool *pool, Dict *dict, uint64_t *hashes,
+# Size and count an empty dict exactly for references with these hashes. The caller must then write
+# each one at dict_reserved_reference, before any other function is used.
+cdef void dict_reserve_references(Pool *pool, Dict *dict, const uint64_t *hashes,
                                   size_t count) noexcept nogil
 # `rehash` is called before a bucket is split.
 cdef void dict_insert_reference(Pool *pool, Dict *dict, uint64_t hash, const uint8_t *reference,
@@ -177,6 +182,13 @@ cdef inline Block **dict_place(const Dict *dict, uint32_t bucket) noexcept nogil
     if bucket < SEGMENT_BUCKETS:
         return &dict.first[bucket]
     return &dict.rest[(bucket >> SEGMENT_BITS) - 1][bucket & (SEGMENT_BUCKETS - 1)]
+
+
+cdef inline uint8_t *dict_reserved_reference(Dict *dict, uint64_t hash) noexcept nogil:
+    """Take the next place that dict_reserve_references has set aside in a bucket."""
+    cdef Block *block = dict_place(dict, dict_bucket(dict, hash))[0]
+    block.used += REFERENCE_BYTES
+    return block_records(block) + block.used - REFERENCE_BYTES
 
 
 cdef inline void dict_prefetch_bucket(const Dict *dict, uint64_t hash) noexcept nogil:

@@ -6,7 +6,7 @@ bucket in turn, full or not; hashes are good, so that no bucket is long for long
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcmp, memcpy, memmove
+from libc.string cimport memcmp, memcpy, memmove, memset
 
 from protocol.native cimport fatal, likely, load64, prefetch, store64, unlikely
 from shards.memory.allocation cimport (
@@ -29,6 +29,16 @@ cdef enum:
     FIRST_SIZE_MIN = 4
     SCRATCH_BYTES = 4096
     COUNT_MAX = 65535
+    GROUP_RECORDS = 64          # the bits of a word
+    SKEW_MAX = 3                # with more buckets than so many for each, hashing is faster
+
+cdef extern from *:
+    int trailing_zeros "__builtin_ctzll"(uint64_t) noexcept nogil
+
+cdef struct Group:              # records of one bucket; bit i stands for items[i]
+    uint64_t by_tag[256]
+    DictItem items[GROUP_RECORDS]
+    uint8_t tags[GROUP_RECORDS]
 
 
 cdef void dict_rules_default(DictRules *rules, const uint64_t *seed) noexcept nogil:
@@ -643,7 +653,7 @@ cdef bint dict_remove(Pool *pool, Dict *dict, uint64_t hash, const char *data,
     return True
 
 
-cdef void dict_reserve_references(Pool *pool, Dict *dict, uint64_t *hashes,
+cdef void dict_reserve_references(Pool *pool, Dict *dict, const uint64_t *hashes,
                                   size_t count) noexcept nogil:
     cdef uint64_t before = pool.bytes
     cdef Block **place
@@ -657,8 +667,12 @@ cdef void dict_reserve_references(Pool *pool, Dict *dict, uint64_t *hashes,
     for bucket in range(dict.buckets):
         place = dict_place(dict, bucket)
         size, place[0] = <size_t>place[0], NULL
+        if unlikely(size > COUNT_MAX * REFERENCE_BYTES):
+            fatal("a bucket has too many members")
         if size:
-            block_reserve(pool, place, size)
+            block_reserve(pool, place, size).count = <uint16_t>(size // REFERENCE_BYTES)
+            block_added(dict, place[0])
+    dict.count = count
     dict.bytes += pool.bytes - before
 
 
@@ -695,6 +709,93 @@ cdef void dict_remove_reference(Pool *pool, Dict *dict, uint64_t hash,
     block_trim(pool, place, False)
     removed(pool, dict)
     dict.bytes += pool.bytes - before
+
+
+# Intersections
+
+cdef inline uint32_t bucket_mask(const Dict *dict, uint32_t bucket) noexcept nogil:
+    """The bits of a hash that all members of a bucket share."""
+    cdef uint32_t half = dict.mask >> 1
+    return dict.mask if <uint64_t>(bucket & half) + half + 1 < dict.buckets else half
+
+
+cdef inline uint64_t match_block(const Group *group, const Dict *dict,
+                                 const Block *block) noexcept nogil:
+    """The members of the group that the block has too."""
+    cdef const uint8_t *record = block_records(block)
+    cdef const uint8_t *end = record + block.used
+    cdef const DictItem *own
+    cdef uint64_t candidates, found = 0
+    cdef DictItem item
+    while record < end:
+        candidates = group.by_tag[record[0]]
+        while candidates:
+            own = &group.items[trailing_zeros(candidates)]
+            record_read(dict, record, &item)
+            if own.length == item.length and memcmp(own.data, item.data, item.length) == 0:
+                found |= candidates & -candidates
+            candidates &= candidates - 1
+        record += record_bytes(DICT_SET, record)
+    return found
+
+
+cdef uint64_t match_group(Group *group, uint32_t count, const Dict *dict, uint32_t bucket,
+                          const Dict *other) noexcept nogil:
+    """The members of the group that `other` has too.
+
+    With one seed, they can only be in the buckets that share the low bits of `bucket`, and have the
+    same tags there. So none needs to be hashed.
+    """
+    cdef uint64_t found = 0, twin = dict_bucket(other, bucket)
+    cdef const DictItem *item
+    cdef uint32_t i
+    if other.buckets // SKEW_MAX > dict.buckets or memcmp(
+            other.rules.seed, dict.rules.seed, sizeof(dict.rules.seed)) != 0:
+        for i in range(count):
+            item = &group.items[i]
+            found |= <uint64_t>dict_find(
+                other, dict_hash(other, item.data, item.length), item.data, item.length, NULL) << i
+        return found
+    for i in range(count):
+        group.by_tag[group.tags[i]] |= <uint64_t>1 << i
+    while twin < other.buckets:
+        if twin + 2 < other.buckets:
+            dict_prefetch_block(other, twin + 2)
+        if dict_place(other, <uint32_t>twin)[0] != NULL:
+            found |= match_block(group, other, dict_place(other, <uint32_t>twin)[0])
+        twin += <uint64_t>bucket_mask(dict, bucket) + 1
+    for i in range(count):
+        group.by_tag[group.tags[i]] = 0
+    return found
+
+
+cdef void dict_intersect(const Dict *dict, const Dict *other, void *context,
+                         bint (*visit)(void *, const DictItem *) noexcept nogil) noexcept nogil:
+    cdef Group group
+    cdef const Block *block
+    cdef const uint8_t *record
+    cdef uint32_t bucket, i, left, count
+    cdef uint64_t found
+    memset(group.by_tag, 0, sizeof(group.by_tag))
+    for bucket in range(dict.buckets):
+        if bucket + 2 < dict.buckets:
+            dict_prefetch_block(dict, bucket + 2)
+        block = dict_place(dict, bucket)[0]
+        if block == NULL:
+            continue
+        record, left = block_records(block), block.count
+        while left:
+            count = min(left, <uint32_t>GROUP_RECORDS)
+            left -= count
+            for i in range(count):
+                record_read(dict, record, &group.items[i])
+                group.tags[i] = record[0]
+                record += record_bytes(DICT_SET, record)
+            found = match_group(&group, count, dict, bucket, other)
+            while found:
+                if not visit(context, &group.items[trailing_zeros(found)]):
+                    return
+                found &= found - 1
 
 
 # All of them, or one at random

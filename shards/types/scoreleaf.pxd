@@ -44,12 +44,20 @@ cdef struct Record:             # an entry outside a leaf. It owns a far member
     uint8_t tag
     char data[NEAR_BYTES_MAX]
 
+cdef struct Scored:             # a member for a new set
+    const char *member          # borrowed
+    size_t length
+    double score
+    uint64_t hash
+
 cdef void record_new(Pool *pool, Record *record, double score, uint8_t tag, const char *member,
                      size_t n) noexcept nogil
 # The record takes over a far member, so the entry must be removed next.
 cdef void record_take(Record *record, const Leaf *leaf, uint32_t place) noexcept nogil
 
 cdef Leaf *leaf_empty(Pool *pool) noexcept nogil
+# A leaf without links or spare room for the first of `count` members: as many as fit, at least one.
+cdef Leaf *leaf_of(Pool *pool, const Scored *members, uint32_t count) noexcept nogil
 # With `more_follow`, a leaf that has to grow gets its full size at once.
 cdef Leaf *leaf_insert(Pool *pool, Leaf *leaf, uint32_t place, const Record *record,
                        bint more_follow) noexcept nogil
@@ -66,6 +74,10 @@ cdef Leaf *leaf_copy(Pool *pool, const Leaf *leaf) noexcept nogil
 cdef Leaf *leaf_relocate(Pool *pool, Leaf *leaf, DictMove move, void *context) noexcept
 # Returns the bytes that it has allocated. Raises AssertionError.
 cdef uint64_t leaf_check(const Leaf *leaf) except 0
+
+
+cdef inline uint8_t name_tag(uint64_t hash) noexcept nogil:
+    return <uint8_t>(hash >> 56)
 
 
 cdef inline uint8_t *leaf_scores(const Leaf *leaf) noexcept nogil:

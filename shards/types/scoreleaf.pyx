@@ -3,6 +3,7 @@
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove
 
+from protocol.copying cimport copy_bytes
 from protocol.native cimport load64, store64, unlikely
 from shards.memory.allocation cimport Pool, malloc_usable_size, pool_alloc, pool_free
 
@@ -128,6 +129,42 @@ cdef Leaf *leaf_empty(Pool *pool) noexcept nogil:
     cdef Leaf links
     links.id = links.previous = links.next = 0
     return leaf_new(pool, &contents, False, &links)
+
+
+cdef Leaf *leaf_of(Pool *pool, const Scored *members, uint32_t count) noexcept nogil:
+    cdef Contents contents = Contents(0, 0, 0, 0)
+    cdef const Scored *scored
+    cdef uint32_t i, size, end = 0
+    cdef Leaf links
+    for i in range(count):
+        size = <uint32_t>(members[i].length if members[i].length <= NEAR_BYTES_MAX
+                          else sizeof(uint64_t))
+        if contents.used + size > LEAF_BYTES:
+            break
+        add_score(&contents, load64(&members[i].score))
+        contents.used += size
+    links.id = links.previous = links.next = 0
+    cdef Leaf *leaf = leaf_new(pool, &contents, False, &links)
+    leaf.count, leaf.used = <uint8_t>contents.count, <uint16_t>contents.used
+    cdef uint32_t width = leaf.width, shift = leaf.shift
+    cdef uint8_t *scores = leaf_scores(leaf)
+    cdef uint8_t *tags = leaf_tags(leaf)
+    cdef uint16_t *ends = leaf_ends(leaf)
+    cdef char *data = leaf_members(leaf)
+    for i in range(contents.count):     # each spills into what is written later
+        store64(scores + i * width, load64(&members[i].score) >> shift)
+    for i in range(contents.count):
+        scored = &members[i]
+        tags[i] = name_tag(scored.hash)
+        if unlikely(scored.length > NEAR_BYTES_MAX):
+            store64(data + end, <uint64_t><size_t>far_new(pool, scored.member, scored.length))
+            end += sizeof(uint64_t)
+            ends[i] = <uint16_t>(end | END_FAR)
+        else:
+            copy_bytes(data + end, scored.member, scored.length)
+            end += <uint32_t>scored.length
+            ends[i] = <uint16_t>end
+    return leaf
 
 
 cdef Leaf *leaf_part(Pool *pool, const Leaf *leaf, uint32_t place, uint32_t count) noexcept nogil:

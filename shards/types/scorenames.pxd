@@ -7,11 +7,11 @@ Their references are then equal, and the first one stands for the first such mem
 `leaves` is the tree's table of leaves by ID.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from shards.memory.allocation cimport Pool
 from shards.types.dict cimport Dict
-from shards.types.scoreleaf cimport Leaf
+from shards.types.scoreleaf cimport Leaf, Scored
 
 ctypedef void (*NameVisit)(void *context, const Leaf *leaf, uint32_t place) noexcept nogil
 
@@ -21,8 +21,9 @@ cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const cha
 # The member must be in that leaf already, and all other references must be correct.
 cdef void names_add(Pool *pool, Dict *names, Leaf **leaves, uint64_t hash,
                     uint32_t id) noexcept nogil
-# Index the `count` members of the leaves from `first` on, and set their tags. `names` is empty.
-cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first,
+# Index the `count` members of the leaves from `first` on. `names` is empty. `members` has them in
+# order; if it is NULL, they are hashed, and their tags are set.
+cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first, const Scored *members,
                         size_t count) noexcept nogil
 cdef void names_remove(Pool *pool, Dict *names, const Leaf *leaf, uint32_t place,
                        uint32_t count) noexcept nogil
@@ -36,7 +37,3 @@ cdef uint64_t names_scan(const Dict *names, Leaf **leaves, uint64_t cursor, Name
                          void *context) noexcept nogil
 # Every reference stands for a member of its own. O(n). Raises AssertionError.
 cdef int names_check(const Dict *names, Leaf **leaves, uint32_t ids) except -1
-
-
-cdef inline uint8_t name_tag(uint64_t hash) noexcept nogil:
-    return <uint8_t>(hash >> 56)

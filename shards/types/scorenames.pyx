@@ -8,13 +8,14 @@ from shards.memory.allocation cimport Pool, c_free, c_malloc
 from shards.types.dict cimport (
     REFERENCE_BYTES, Block, Dict, block_records, dict_bucket, dict_check, dict_hash,
     dict_insert_reference, dict_place, dict_prefetch_block, dict_prefetch_bucket,
-    dict_remove_reference, dict_reserve_references, dict_scan_bucket,
+    dict_remove_reference, dict_reserve_references, dict_reserved_reference, dict_scan_bucket,
 )
-from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, leaf_member, leaf_tags
+from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, Scored, leaf_member, leaf_tags, name_tag
 
 cdef enum:
     NOWHERE = LEAF_ENTRIES_MAX
     CACHE_LINE = 64
+    CACHED_MEMBERS_MAX = 65536  # a new index for so many is still in the CPU's cache
     HEAD_LINES = 7              # of a leaf: usually all but its members
 
 
@@ -26,6 +27,11 @@ cdef inline uint8_t *reference_at(const Block *block, uint32_t i) noexcept nogil
 
 cdef inline uint32_t leaf_id(const uint8_t *reference) noexcept nogil:
     return load32(reference + 1)
+
+
+cdef inline void write_reference(uint8_t *reference, uint64_t hash, uint32_t id) noexcept nogil:
+    reference[0] = name_tag(hash)
+    store32(reference + 1, id)
 
 
 cdef inline Block *block_of(const Dict *names, uint64_t hash) noexcept nogil:
@@ -141,32 +147,40 @@ cdef void hash_bucket(const Dict *names, void *leaves, uint32_t bucket,
 cdef void names_add(Pool *pool, Dict *names, Leaf **leaves, uint64_t hash,
                     uint32_t id) noexcept nogil:
     cdef uint8_t reference[REFERENCE_BYTES]
-    reference[0] = name_tag(hash)
-    store32(reference + 1, id)
+    write_reference(reference, hash, id)
     dict_insert_reference(pool, names, hash, reference, hash_bucket, leaves)
 
 
-cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first,
+cdef void hash_leaves(const Dict *names, Leaf **leaves, Leaf *leaf,
+                      uint64_t *hashes) noexcept nogil:
+    cdef uint32_t place
+    while leaf != NULL:
+        for place in range(leaf.count):
+            hashes[place] = hash_at(names, leaf, place)
+            leaf_tags(leaf)[place] = name_tag(hashes[place])
+        hashes += leaf.count
+        leaf = leaves[leaf.next]
+
+
+cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first, const Scored *members,
                         size_t count) noexcept nogil:
     cdef uint64_t *hashes = <uint64_t *>c_malloc((count + 1) * sizeof(uint64_t))
     cdef uint64_t *hash = hashes
     cdef Leaf *leaf = first
-    cdef uint32_t place
+    cdef size_t i
     if hashes == NULL:
         out_of_memory(count * sizeof(uint64_t))
-    while leaf != NULL:
-        for place in range(leaf.count):
-            hash[place] = hash_at(names, leaf, place)
-            leaf_tags(leaf)[place] = name_tag(hash[place])
-        hash += leaf.count
-        leaf = leaves[leaf.next]
+    if members == NULL:
+        hash_leaves(names, leaves, first, hashes)
+    else:
+        for i in range(count):
+            hashes[i] = members[i].hash
     dict_reserve_references(pool, names, hashes, count)
-    leaf, hash = first, hashes
     while leaf != NULL:
-        for place in range(leaf.count):
-            dict_prefetch_block(names, hash[place])
-        for place in range(leaf.count):
-            names_add(pool, names, leaves, hash[place], leaf.id)
+        for i in range(leaf.count if count > CACHED_MEMBERS_MAX else 0):
+            dict_prefetch_block(names, hash[i])
+        for i in range(leaf.count):
+            write_reference(dict_reserved_reference(names, hash[i]), hash[i], leaf.id)
         hash += leaf.count
         leaf = leaves[leaf.next]
     c_free(hashes)

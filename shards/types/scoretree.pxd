@@ -27,7 +27,7 @@ from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
 from protocol.native cimport prefetch
 from shards.memory.allocation cimport Pool
 from shards.types.dict cimport Dict, DictMove, DictRules, dict_count
-from shards.types.scoreleaf cimport Leaf, leaf_member, leaf_score
+from shards.types.scoreleaf cimport Leaf, Scored, leaf_member, leaf_score
 from shards.types.scorenames cimport NameVisit, names_find, names_scan
 
 cdef enum:
@@ -84,6 +84,8 @@ cdef Zset *zset_copy(Pool *pool, const Zset *zset) noexcept nogil               
 cdef void zset_append(Pool *pool, Zset *zset, double score, const char *member,
                       size_t n) noexcept nogil
 cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil
+# The same in one step, and several times as fast, for members that are all at hand.
+cdef void zset_fill(Pool *pool, Zset *zset, const Scored *members, size_t count) noexcept nogil
 
 # All O(log n). The hash is dict_hash(zset.members, member, n).
 # A member that is not there, which is not checked.

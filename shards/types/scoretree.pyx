@@ -16,13 +16,12 @@ from shards.types.dict cimport (
 )
 from shards.types.edits cimport EDIT_RANKS, before_member, before_range
 from shards.types.scoreleaf cimport (
-    LEAF_BYTES, Leaf, Record, leaf_check, leaf_copy, leaf_empty, leaf_free_far, leaf_insert,
-    leaf_joined, leaf_member, leaf_part, leaf_relocate, leaf_remove, leaf_score, record_new,
-    record_take, stored_member,
+    LEAF_BYTES, Leaf, Record, Scored, leaf_check, leaf_copy, leaf_empty, leaf_free_far, leaf_insert,
+    leaf_joined, leaf_member, leaf_of, leaf_part, leaf_relocate, leaf_remove, leaf_score, name_tag,
+    record_new, record_take, stored_member,
 )
 from shards.types.scorenames cimport (
-    name_tag, names_add, names_add_all, names_check, names_move, names_move_all, names_remove,
-    names_renumber,
+    names_add, names_add_all, names_check, names_move, names_move_all, names_remove, names_renumber,
 )
 
 cdef enum:
@@ -547,7 +546,39 @@ cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil:
     cdef size_t count = members_before(zset.root, zset.root.count) if zset.height else last.count
     zset.leaves[zset.last] = leaf_part(pool, last, 0, last.count)
     pool_free(pool, last)
-    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], count)
+    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], NULL, count)
+    zset.bytes += pool.bytes - before
+
+
+cdef void append_leaf(Pool *pool, Zset *zset, Leaf *leaf) noexcept nogil:
+    """Put a new leaf after the last one, or in its place if the set is empty."""
+    cdef Leaf *last = zset.leaves[zset.last]
+    cdef Path path
+    if last.count == 0:
+        leaf.id = last.id
+        zset.leaves[leaf.id] = leaf
+        pool_free(pool, last)
+        return
+    find_outer_leaf(zset, True, &path)
+    leaf.id = take_id(pool, zset)
+    zset.leaves[leaf.id] = leaf
+    link(zset, last.id, leaf.id)
+    link(zset, leaf.id, 0)
+    add_to_counts(zset, &path, leaf.count)
+    add_sibling(pool, zset, &path, entry_of_leaf(last), entry_of_leaf(leaf), AFTER_ALL)
+
+
+cdef void zset_fill(Pool *pool, Zset *zset, const Scored *members, size_t count) noexcept nogil:
+    cdef uint64_t before = pool.bytes
+    cdef size_t done = 0
+    cdef Leaf *leaf
+    if unlikely(count > <uint32_t>-1):
+        fatal("a sorted set has too many members")
+    while done < count:
+        leaf = leaf_of(pool, members + done, <uint32_t>min(count - done, <size_t>zset.capacity))
+        append_leaf(pool, zset, leaf)
+        done += leaf.count
+    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], members, count)
     zset.bytes += pool.bytes - before
 
 

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memset
 
-from shards.types.dict cimport Dict, DictItem, dict_copy, dict_filter
+from shards.types.dict cimport Dict, DictItem, dict_copy, dict_filter, dict_intersect
 from shards.types.kinds cimport ENCODING_HT, ENCODING_INTSET, ENCODING_LISTPACK
 from shards.types.listpack cimport Element, Listpack, element_integer, listpack_shrink
 from shards.types.set cimport (
@@ -163,30 +163,53 @@ cdef void set_subtract(Set *result, const Set *sets, size_t count) noexcept nogi
             remove_all(result, &sets[i])
 
 
+cdef struct Search:             # for the members that several sets have in common
+    const Set *sets
+    size_t count
+    size_t checked              # the first sets, which have every member that is offered
+    uint64_t limit
+    uint64_t found
+    SetVisit visit
+    void *context
+
+
+cdef inline bint offer(Search *search, const Element *member) noexcept nogil:
+    """Visit a member if the remaining sets have it. Returns whether to go on."""
+    cdef size_t i
+    for i in range(search.checked, search.count):
+        if search.sets[i].value != search.sets[0].value and not set_has_element(
+                &search.sets[i], member):
+            return True
+    if search.visit != NULL:
+        search.visit(search.context, member)
+    search.found += 1
+    return search.found != search.limit
+
+
+cdef bint offer_item(void *search, const DictItem *item) noexcept nogil:
+    cdef Element member = Element(item.data, item.length, 0)
+    return offer(<Search *>search, &member)
+
+
 cdef uint64_t set_visit_common(Set *sets, size_t count, uint64_t limit, SetVisit visit,
                                void *context) noexcept nogil:
+    cdef Search search = Search(sets, count, 1, limit, 0, visit, context)
     cdef SetIterator iterator
     cdef Element member
-    cdef uint64_t found = 0
     cdef size_t i
     for i in range(count):
         if sets[i].value == NULL:
             return 0
     sort_by_length(sets, count)
-    memset(&iterator, 0, sizeof(SetIterator))
-    while set_next(&sets[0], &iterator, &member):
-        i = 1
-        while i < count and (sets[i].value == sets[0].value
-                             or set_has_element(&sets[i], &member)):
-            i += 1
-        if i < count:
-            continue
-        if visit != NULL:
-            visit(context, &member)
-        found += 1
-        if found == limit:
-            break
-    return found
+    if count > 1 and sets[0].encoding == sets[1].encoding == ENCODING_HT:
+        search.checked = 2
+        dict_intersect(<const Dict *>sets[0].value, <const Dict *>sets[1].value, &search,
+                       offer_item)
+    else:
+        memset(&iterator, 0, sizeof(SetIterator))
+        while set_next(&sets[0], &iterator, &member) and offer(&search, &member):
+            pass
+    return search.found
 
 
 cdef struct Common:

@@ -24,7 +24,10 @@ from shards.memory.allocation cimport Pool
 from shards.types.dict cimport DictRules
 from shards.types.kinds cimport EntryEncoding, TypeHooks
 from shards.types.listpack cimport Listpack
-from shards.types.scoretree cimport ZsetCursor, ZsetRange
+from shards.types.scoreleaf cimport Scored
+from shards.types.scoretree cimport (
+    ZsetCursor, ZsetRange, zcursor_member, zcursor_next, zcursor_previous, zcursor_score,
+)
 
 
 cdef struct SortedSet:
@@ -76,6 +79,8 @@ cdef Added sorted_add(SortedSet *set, int flags, double score, const char *membe
 cdef void sorted_append(SortedSet *set, double score, const char *member,
                         size_t n) noexcept nogil
 cdef void sorted_finish(SortedSet *set) noexcept nogil
+# The same in one step, and faster. Only a tree needs their hashes, which have the seed of `rules`.
+cdef void sorted_fill(SortedSet *set, const Scored *members, size_t count) noexcept nogil
 cdef bint sorted_remove(SortedSet *set, const char *member, size_t n) noexcept nogil
 cdef void sorted_remove_at(SortedSet *set, const SortedCursor *cursor) noexcept nogil
 cdef uint64_t sorted_remove_range(SortedSet *set, const ZsetRange *range) noexcept nogil
@@ -89,11 +94,32 @@ cdef bint sorted_seek_rank(const SortedSet *set, uint64_t rank, SortedCursor *cu
 # The first in a range, or backwards the last, and from there `offset` further on, in it or not.
 cdef bint sorted_seek_range(const SortedSet *set, const ZsetRange *range, bint backwards,
                             uint64_t offset, SortedCursor *cursor) noexcept nogil
-cdef bint sorted_step(SortedCursor *cursor, bint backwards) noexcept nogil            # O(1)
 cdef bint sorted_goes_on(const ZsetRange *range, const SortedCursor *cursor,
                          # O(1): it is not beyond the range's far end
                          bint backwards) noexcept nogil
-cdef void sorted_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil    # O(1)
+# The members from the cursor to the range's far end, but at most `limit`, which is not 0.
+cdef uint64_t sorted_count_ahead(const ZsetRange *range, const SortedCursor *cursor, bint backwards,
+                                 uint64_t limit) noexcept nogil
 cdef uint64_t sorted_count_range(const SortedSet *set, const ZsetRange *range) noexcept nogil
 # A member of a set that is not empty, each as likely as any other.
 cdef void sorted_random(const SortedSet *set, uint64_t random, SortedCursor *cursor) noexcept nogil
+
+# The listpack's halves of the two functions below.
+cdef bint packed_step(SortedCursor *cursor, bint backwards) noexcept nogil
+cdef void packed_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil
+
+
+cdef inline bint sorted_step(SortedCursor *cursor, bint backwards) noexcept nogil:
+    """O(1)"""
+    if cursor.pack != NULL:
+        return packed_step(cursor, backwards)
+    return zcursor_previous(&cursor.at) if backwards else zcursor_next(&cursor.at)
+
+
+cdef inline void sorted_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil:
+    """O(1)"""
+    if cursor.pack != NULL:
+        packed_item(cursor, item)
+    else:
+        item.member = zcursor_member(&cursor.at, &item.length)
+        item.score = zcursor_score(&cursor.at)

@@ -1,6 +1,6 @@
 """The two encodings of a sorted set; the contract is in zset.pxd."""
 
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from protocol.native cimport compare_bytes, likely
 from protocol.numbers cimport format_double, parse_double
@@ -36,19 +36,18 @@ from shards.types.listpack cimport (
     listpack_skip,
     listpack_text,
 )
+from shards.types.scoreleaf cimport Scored
 from shards.types.scoretree cimport (
     BY_SCORE,
     Zset,
     ZsetCursor,
     ZsetRange,
-    zcursor_member,
-    zcursor_next,
-    zcursor_previous,
     zcursor_score,
     zset_append,
     zset_copy,
     zset_count,
     zset_count_range,
+    zset_fill,
     zset_find,
     zset_footprint,
     zset_free,
@@ -385,6 +384,15 @@ cdef void sorted_finish(SortedSet *set) noexcept nogil:
         zset_index(set.pool, <Zset *>set.value)
 
 
+cdef void sorted_fill(SortedSet *set, const Scored *members, size_t count) noexcept nogil:
+    cdef size_t i
+    if set.encoding != ENCODING_LISTPACK:
+        zset_fill(set.pool, <Zset *>set.value, members, count)
+        return
+    for i in range(count):
+        sorted_append(set, members[i].score, members[i].member, members[i].length)
+
+
 cdef bint sorted_remove(SortedSet *set, const char *member, size_t n) noexcept nogil:
     cdef Zset *zset
     cdef ZsetCursor at
@@ -516,10 +524,7 @@ cdef bint sorted_seek_range(const SortedSet *set, const ZsetRange *range, bint b
     return in_tree(cursor, found)
 
 
-cdef bint sorted_step(SortedCursor *cursor, bint backwards) noexcept nogil:
-    if cursor.pack == NULL:
-        return in_tree(cursor, zcursor_previous(&cursor.at) if backwards
-                       else zcursor_next(&cursor.at))
+cdef bint packed_step(SortedCursor *cursor, bint backwards) noexcept nogil:
     if backwards:
         cursor.p = listpack_previous(cursor.pack, cursor.p)
         if cursor.p != NULL:
@@ -538,12 +543,31 @@ cdef bint sorted_goes_on(const ZsetRange *range, const SortedCursor *cursor,
                 else packed_is_above(range, cursor.p))
 
 
-cdef void sorted_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil:
+cdef uint64_t sorted_count_ahead(const ZsetRange *range, const SortedCursor *cursor, bint backwards,
+                                 uint64_t limit) noexcept nogil:
+    cdef SortedCursor ahead = cursor[0]
+    cdef uint64_t rest, count = 0
+    cdef uint32_t index
+    while ahead.pack == NULL:       # skip the leaves whose wanted members all lie in the range
+        index = ahead.at.index
+        rest = index + 1 if backwards else ahead.at.leaf.count - index
+        rest = min(rest, limit - count)
+        ahead.at.index = <uint32_t>(index + 1 - rest if backwards else index + rest - 1)
+        if not sorted_goes_on(range, &ahead, backwards):
+            ahead.at.index = index
+            break
+        count += rest
+        if count == limit or not sorted_step(&ahead, backwards):
+            return count
+    while count < limit and sorted_goes_on(range, &ahead, backwards):
+        count += 1
+        if not sorted_step(&ahead, backwards):
+            break
+    return count
+
+
+cdef void packed_item(const SortedCursor *cursor, SortedItem *item) noexcept nogil:
     cdef Element element
-    if cursor.pack == NULL:
-        item.member = zcursor_member(&cursor.at, &item.length)
-        item.score = zcursor_score(&cursor.at)
-        return
     listpack_get(cursor.p, &element)
     item.member = element_text(&element, item.scratch, &item.length)
     item.score = score_behind(cursor.p)

@@ -7,9 +7,9 @@ from libc.string cimport memset
 from shards.memory.allocation cimport Pool
 from shards.types.dict cimport (
     DICT_HASH, DICT_SET, Dict, DictItem, DictIterator, DictKind, DictRules, INLINE_MAX, dict_check,
-    dict_copy, dict_filter, dict_find, dict_footprint, dict_free, dict_hash, dict_new, dict_next,
-    dict_prefetch_block, dict_prefetch_bucket, dict_random, dict_remove, dict_rules_default,
-    dict_scan, dict_set,
+    dict_copy, dict_filter, dict_find, dict_footprint, dict_free, dict_hash, dict_intersect,
+    dict_new, dict_next, dict_prefetch_block, dict_prefetch_bucket, dict_random, dict_remove,
+    dict_rules_default, dict_scan, dict_set,
 )
 
 
@@ -19,6 +19,12 @@ cdef void collect(void *context, const DictItem *item) noexcept with gil:
 
 cdef bint is_wanted(void *context, const DictItem *item) noexcept with gil:
     return pair(item)[0] in <set>context
+
+
+cdef bint collect_some(void *context, const DictItem *item) noexcept with gil:
+    found, limit = <tuple>context
+    found.append(pair(item)[0])
+    return len(found) != limit
 
 
 cdef object pair(const DictItem *item):
@@ -127,6 +133,12 @@ cdef class DictProbe:
         cdef list found = []
         cursor = dict_scan(self.dict, cursor, collect, <void *>found)
         return cursor, found
+
+    def common(self, DictProbe other not None, limit=0):
+        """The members that `other` has too, but at most `limit` unless that is 0."""
+        cdef tuple context = ([], limit)
+        dict_intersect(self.dict, other.dict, <void *>context, collect_some)
+        return context[0]
 
     def copy(self):
         """Another dict with the same members."""

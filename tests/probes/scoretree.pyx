@@ -4,16 +4,17 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from shards.memory.allocation cimport Pool, pool_alloc, pool_free
 from shards.types.dict cimport DictRules, dict_hash
-from shards.types.scoreleaf cimport Leaf, leaf_member, leaf_score
+from shards.types.scoreleaf cimport Leaf, Scored, leaf_member, leaf_score
 from shards.types.scoretree cimport (
     BY_LEX, BY_SCORE, PAGE_CAPACITY, Zset, ZsetCursor, ZsetRange, zcursor_next, zcursor_previous,
     zcursor_score, zset_append, zset_check, zset_copy, zset_count, zset_count_below,
-    zset_count_range, zset_find, zset_footprint, zset_free, zset_index, zset_insert, zset_is_above,
-    zset_is_below, zset_new, zset_rank, zset_relocate, zset_remove, zset_remove_range,
-    zset_remove_ranks, zset_rules_default, zset_scan, zset_seek_first, zset_seek_last,
-    zset_seek_range, zset_seek_rank, zset_update,
+    zset_count_range, zset_fill, zset_find, zset_footprint, zset_free, zset_index, zset_insert,
+    zset_is_above, zset_is_below, zset_new, zset_rank, zset_relocate, zset_remove,
+    zset_remove_range, zset_remove_ranks, zset_rules_default, zset_scan, zset_seek_first,
+    zset_seek_last, zset_seek_range, zset_seek_rank, zset_update,
 )
 
 
@@ -119,6 +120,18 @@ cdef class ZsetProbe:
         for member, score in items:
             zset_append(&self.pool, self.zset, score, member, len(member))
         zset_index(&self.pool, self.zset)
+
+    def fill(self, list items):
+        """As `load`, but in one step."""
+        cdef Buffer members = Buffer(NULL, 0, 0)
+        cdef Scored scored
+        cdef bytes member
+        for member, score in items:
+            scored = Scored(
+                member, len(member), score, dict_hash(self.zset.members, member, len(member)))
+            buffer_append(&members, &scored, sizeof(scored))
+        zset_fill(&self.pool, self.zset, <Scored *>members.data, len(items))
+        buffer_free(&members)
 
     def relocate(self, uint32_t step):
         """Move some of its allocations, and return the next step or 0."""

@@ -225,3 +225,19 @@ def test_a_copy_in_scan_order_does_not_slow_down_random_draws():
         peak = max(peak, copy.largest)
     copy.check()
     assert copy.largest < 3 * original.largest < peak
+
+
+@pytest.mark.parametrize("rules", [{}, {"grow_at": 100, "shrink_at": 40}, {"inline_max": 3}])
+@pytest.mark.parametrize("seed", [(1, 2), (3, 4)])
+def test_an_intersection_finds_the_common_members_for_any_two_sizes(rules, seed):
+    """Either table may be the finer one, or be half split. A bucket may exceed a group."""
+    random, sizes = Random(1), [0, 1, 10, 11, 25, 160, 161, 250, 320, 700, 1500]
+    sets = [DictProbe(**rules, seed=one) for one in [(1, 2)] * len(sizes) + [seed] * len(sizes)]
+    for probe, size in zip(sets, sizes * 2, strict=True):
+        for number in random.sample(range(2 * size + 200), size):
+            probe.set(b"%d" % number)
+    for probe in sets[: len(sizes)]:
+        for other in sets[len(sizes) :]:
+            common = [member for member, _ in probe.items() if other.get(member) is not None]
+            assert probe.common(other) == common
+            assert probe.common(other, 3) == common[:3]

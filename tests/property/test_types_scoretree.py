@@ -368,13 +368,14 @@ def test_a_leaderboard_takes_little_more_than_its_names():
 
 @pytest.mark.parametrize("capacity", [4, 62])
 @pytest.mark.parametrize("count", [0, 1, 24, 25, 62, 63, 62 * 62 + 1, 24 * 512 + 1])
-def test_a_bulk_load_builds_a_tree_that_can_change(capacity, count):
+@pytest.mark.parametrize("load", [ZsetProbe.load, ZsetProbe.fill])
+def test_a_bulk_load_builds_a_tree_that_can_change(capacity, count, load):
     """The counts fill a bucket, a leaf, a page and a segment."""
     zset, random = ZsetProbe(capacity=capacity), Random(count)
     for number in range(count):
         zset.set(b"m%d" % number, random.randrange(50))
     copy = ZsetProbe(capacity=capacity)
-    copy.load(zset.items())
+    load(copy, zset.items())
     copy.check()
     assert copy.items() == zset.items()
     assert copy.used_memory == copy.footprint
@@ -382,3 +383,18 @@ def test_a_bulk_load_builds_a_tree_that_can_change(capacity, count):
         assert copy.remove(b"m%d" % number)
         assert copy.set(b"n%d" % number, random.randrange(50))
     copy.check()
+
+
+@pytest.mark.parametrize("longest", [3, 40, 255, 300])
+@pytest.mark.parametrize("spread", [0, 200, 1e6, 1e300])
+def test_filling_keeps_scores_of_any_width_and_members_of_any_length(longest, spread):
+    random, blocks = Random(longest), live_blocks()
+    names = sorted({random.randbytes(random.randint(0, longest)) for _ in range(1000)})
+    scores = sorted(float(round(random.uniform(-spread, spread))) for _ in names)
+    items, zset = list(zip(names, scores, strict=True)), ZsetProbe()
+    zset.fill(items)
+    zset.check()
+    assert zset.items() == items
+    assert [zset.score(name) for name in names] == scores
+    del zset
+    assert live_blocks() == blocks

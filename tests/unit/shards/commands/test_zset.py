@@ -227,3 +227,40 @@ def test_members_are_not_hashed_as_keys_are(kind) -> None:
     )
     assert min(len(keys), len(members)) >= 100
     assert len(keys & members) < 50
+
+
+@pytest.mark.parametrize("count", [100, 500])
+@pytest.mark.parametrize("name", ["{}", "m{}", "{:0>120}", "{:0>300}"])
+@pytest.mark.parametrize("store", ["ZRANGESTORE z z 0 -1 REV", "ZUNIONSTORE z 2 z same"])
+def test_a_result_may_replace_the_set_that_it_borrows_its_members_from(count, name, store):
+    shard, names = Handlers(), [name.format(10**17 + n) for n in range(count)]
+    shard.run("ZADD", "z", *(word for n, one in enumerate(names) for word in (n // 3, one)))
+    shard.run("SADD", "same", *names)
+    before = shard.run("ZRANGE", "z", 0, -1, "WITHSCORES")
+    weights = ["WEIGHTS", 1, 0] if "same" in store else []
+    assert shard.run(*store.split(), *weights) == b":%d\r\n" % count
+    assert shard.run("ZRANGE", "z", 0, -1, "WITHSCORES") == before
+    assert shard.run("ZRANK", "z", names[-1]) == b":%d\r\n" % (count - 1)
+
+
+@pytest.mark.parametrize("limit", [-1, 1, 61, 62, 63, 200])
+@pytest.mark.parametrize("is_reversed", [False, True])
+def test_a_range_by_score_ends_anywhere_in_a_leaf(limit, is_reversed):
+    shard = Handlers()
+    shard.run("ZADD", "z", *(word for n in range(200) for word in (n, f"m{n}")))
+    for low in 0, 1, 61, 62:
+        for high in 61, 62, 123, 124, 198, 199, 500:
+            members = [f"m{n}" for n in range(low, min(high, 199) + 1)][:: -1 if is_reversed else 1]
+            ends = (high, low, "REV") if is_reversed else (low, high)
+            reply = shard.run("ZRANGE", "z", *ends, "BYSCORE", "LIMIT", 0, limit)
+            assert reply.decode().split()[2::2] == members[: limit if limit > 0 else None]
+
+
+@pytest.mark.parametrize(
+    "score", ["0", "999999999", "1000000000", "-999999999", "0.123456789", "1e+100", "inf", "-inf"]
+)
+@pytest.mark.parametrize("length", [0, 3, 4, 9, 10, 16, 17, 32, 33, 99, 100])
+def test_members_and_scores_of_any_length_are_framed(score, length):
+    shard, member = Handlers(), bytes(range(65, 65 + length))
+    shard.run("ZADD", "z", score, member)
+    assert shard.run("ZRANGE", "z", 0, -1, "WITHSCORES") == encode(member, score)
