@@ -342,3 +342,20 @@ def test_empty_reports_first_and_last_buckets_that_have_only_nan():
     query = ["TS.RANGE", "key", "-", "+", "AGGREGATION", "sum", 10]
     assert samples(shard, *query, "EMPTY") == [(0, 0), (10, 3), (20, 0)]
     assert samples(shard, *query) == [(10, 3)]
+
+
+@pytest.mark.parametrize("encoding", ["COMPRESSED", "UNCOMPRESSED"])
+@pytest.mark.parametrize("values", [[1], [1] * 20 + [2.5], [1, 2.5, -1e9, 0.1]], ids=len)
+@pytest.mark.parametrize("is_shuffled", [False, True])
+def test_a_chunk_has_the_same_bits_whatever_the_order_of_its_samples(encoding, values, is_shuffled):
+    draw, dumps = Random(1), []
+    added = [(1000 * n + (n % 50 == 0), draw.choice(values)) for n in range(1, 250)]
+    late = draw.sample(added, len(added)) if is_shuffled else added[::-1]
+    for order in added, [*[(time, 7) for time, _ in late[::9]], *late]:
+        shard = Shard()
+        ask(shard, "TS.CREATE", "key", "ENCODING", encoding, "DUPLICATE_POLICY", "LAST")
+        ask(shard, "TS.MADD", *(word for sample in order for word in ("key", *sample)))
+        shard.keyspace.check()
+        assert samples(shard, "TS.RANGE", "key", "-", "+") == added
+        dumps.append(ask(shard, "DUMP", "key"))
+    assert dumps[0] == dumps[1]

@@ -15,8 +15,8 @@ from shards.memory.allocation cimport (
     pool_zeroed,
 )
 from shards.modules.timeseries.chunk cimport (
-    Chunk, Coder, Sample, as_double, chunk_append, chunk_bytes, chunk_retract,
-    first_of, low_bits, read_next, words_needed, words_of,
+    Chunk, Coder, Sample, as_double, chunk_append, chunk_bytes, chunk_retract, first_of, low_bits,
+    peek_bits, put_bits, read_next, words_needed, words_of,
 )
 from shards.modules.timeseries.labels cimport (
     UNWEIGHED_MAX, cancel_ticket, issue_ticket, weigh_ticket,
@@ -438,16 +438,25 @@ cdef void series_append(Pool *pool, Series *series, Sample sample) noexcept:
     reweigh(series)
 
 
+cdef inline Chunk *appended(Pool *pool, Series *series, Chunk *chunk, Sample sample) noexcept nogil:
+    chunk_append(chunk, &sample)
+    return with_spare_words(pool, series, chunk, <uint32_t>-1)
+
+
 cdef Chunk *chunk_of(Pool *pool, Series *series, const Sample *samples, size_t n,
                      uint32_t size) noexcept nogil:
     """A chunk of at least this size. With 0, it gets the size that Redis gives half of a split."""
     cdef Chunk *chunk = new_chunk(pool, series, size, words_needed(size * 8) + FIRST_WORDS)
     cdef size_t i
     for i in range(n):
-        chunk_append(chunk, &samples[i])
-        chunk = with_spare_words(pool, series, chunk, <uint32_t>-1)
+        chunk = appended(pool, series, chunk, samples[i])
+    return finished(pool, series, chunk)
+
+
+cdef Chunk *finished(Pool *pool, Series *series, Chunk *chunk) noexcept nogil:
+    """Raise a rewritten chunk's size to its contents, and give back its spare words."""
     cdef uint32_t used = (chunk.last.bits + 7) // 8
-    if size == 0 and not chunk.is_plain:
+    if chunk.size == 0 and not chunk.is_plain:
         chunk.size = (used + 9) // 8 * 8
     while chunk.size < used:
         chunk.size += sizeof(Sample) if chunk.is_plain else <size_t>GROWTH_BYTES
@@ -485,6 +494,66 @@ cdef bint resolve(double *stored, double value, uint32_t policy) noexcept nogil:
     return True
 
 
+cdef void copy_bits(Chunk *target, const Chunk *source, uint32_t at, uint32_t end) noexcept nogil:
+    """Append these bits. `target` has the words for them."""
+    cdef uint32_t n
+    while at < end:
+        n = min(end - at, <uint32_t>64)
+        put_bits(words_of(target), &target.last, low_bits(peek_bits(words_of(source), at), n), n)
+        at += n
+
+
+cdef Chunk *extended(Pool *pool, Series *series, Chunk *chunk, const Chunk *source, Coder coder,
+                     uint32_t left) noexcept nogil:
+    """Append the last `left` samples of `source`, which follow `coder`.
+
+    They are encoded only until both coders are in the same state, after which the bits are equal.
+    """
+    while left and (chunk.last.interval != coder.interval or chunk.last.value != coder.value
+                    or chunk.last.leading != coder.leading
+                    or chunk.last.trailing != coder.trailing):
+        read_next(source, &coder)
+        chunk = appended(pool, series, chunk, Sample(coder.time, as_double(coder.value)))
+        left -= 1
+    cdef uint32_t bits = chunk.last.bits + source.last.bits - coder.bits
+    if left:
+        chunk = with_words(pool, series, chunk, words_needed(bits))
+        copy_bits(chunk, source, coder.bits, source.last.bits)
+        chunk.count += left
+        chunk.last = source.last
+        chunk.last.bits = bits
+    return chunk
+
+
+cdef Chunk *spliced(Pool *pool, Series *series, const Chunk *source, Sample sample,
+                    uint32_t policy) noexcept nogil:
+    """A copy of a chunk with this sample, or NULL if the duplicate policy refuses it.
+
+    Equal values put 20,000 samples into a chunk, so only those near the new one are encoded again.
+    """
+    cdef Coder before = source.last, coder = first_of(source)
+    cdef uint32_t kept = source.count if sample.time > source.last.time else 0
+    while kept < source.count and coder.time < sample.time:
+        before = coder
+        kept += 1
+        read_next(source, &coder)
+    cdef Sample following = Sample(coder.time, as_double(coder.value))
+    cdef bint is_duplicate = following.time == sample.time
+    if is_duplicate and not resolve(&following.value, sample.value, policy):
+        return NULL
+    cdef Chunk *chunk = new_chunk(pool, series, source.size, words_needed(source.last.bits))
+    if kept:
+        copy_bits(chunk, source, 0, before.bits)
+        chunk.first_time, chunk.first_value = source.first_time, source.first_value
+        chunk.count, chunk.last = kept, before
+    if not is_duplicate:
+        chunk = appended(pool, series, chunk, sample)
+    if kept < source.count:
+        chunk = appended(pool, series, chunk, following)
+        chunk = extended(pool, series, chunk, source, coder, source.count - kept - 1)
+    return finished(pool, series, chunk)
+
+
 cdef bint series_upsert(Pool *pool, Series *series, Sample sample, uint32_t policy) noexcept:
     cdef uint32_t index = max(chunks_until(series, sample.time), <uint32_t>1) - 1
     cdef const Chunk *chunk = chunk_at(series, index)
@@ -498,24 +567,14 @@ cdef bint series_upsert(Pool *pool, Series *series, Sample sample, uint32_t poli
         split(pool, series, index, &scratch)
         index += sample.time >= chunk_at(series, index + 1).first_time
         chunk = chunk_at(series, index)
-    buffer_reserve(&scratch, (chunk.count + 1) * sizeof(Sample))
-    read_chunk(chunk, 0, INT64_MAX, &scratch)
-    cdef Sample *samples = <Sample *>scratch.data
-    cdef size_t n = chunk.count, at = n
-    cdef bint is_accepted = True
-    while at and samples[at - 1].time >= sample.time:
-        at -= 1
-    if at < n and samples[at].time == sample.time:
-        is_accepted = resolve(&samples[at].value, sample.value, policy)
-    else:
-        memmove(samples + at + 1, samples + at, (n - at) * sizeof(Sample))
-        samples[at] = sample
-        n += 1
-    if is_accepted:
-        rewrite(pool, series, index, samples, n, chunk.size)
-        reweigh(series)
-    buffer_free(&scratch)
-    return is_accepted
+        buffer_free(&scratch)
+    cdef Chunk *changed = spliced(pool, series, chunk, sample, policy)
+    if changed == NULL:
+        return False
+    record_chunk(pool, series, REPLACED, index)
+    replace_chunk(pool, series, index, changed)
+    reweigh(series)
+    return True
 
 
 cdef void delete_inside(Pool *pool, Series *series, uint32_t index, int64_t start,
