@@ -17,6 +17,7 @@ cdef enum:
 
 cdef class Dispatcher(DispatcherBase):
     cdef readonly list sessions             # by slot; None where free
+    cdef readonly dict clients              # the same by client ID, without internal sessions
     cdef list free_slots
     cdef PyObject **slots                   # the same, borrowed
     cdef uint32_t slots_size

@@ -102,6 +102,7 @@ cdef class Dispatcher(DispatcherBase):
         self.xread_id = table.table["XREAD"].id if "XREAD" in table.table else -1
         self.xreadgroup_id = table.table["XREADGROUP"].id if "XREADGROUP" in table.table else -1
         self.sessions = []
+        self.clients = {}
         self.free_slots = []
 
     def __dealloc__(self):
@@ -131,6 +132,7 @@ cdef class Dispatcher(DispatcherBase):
         session.active_ms = self.now_ms
         session.permissions = self.accounts.default.permissions
         if client_id:               # else ours: a password or a pause is not for it
+            self.clients[client_id] = session
             session.attention = self.attention
             if session.permissions.limited:
                 session.attention |= ATTENTION_ACL
@@ -160,6 +162,8 @@ cdef class Dispatcher(DispatcherBase):
     cdef int remove(self, Session session) except -1:
         self.slots[session.slot] = NULL
         self.sessions[session.slot] = None
+        if self.clients.get(session.id) is session:
+            del self.clients[session.id]
         self.free_slots.append(session.slot)
         return 0
 

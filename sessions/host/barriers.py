@@ -28,7 +28,7 @@ from sessions.core.dispatcher import Dispatcher
 from sessions.core.push_state import Send
 from sessions.core.session import Session
 from sessions.host.acks import REPLICAS_AT, Acks
-from sessions.host.clients import FENCE, ClientControl, Readmit, send_here, sessions_of
+from sessions.host.clients import FENCE, ClientControl, Readmit, send_here
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 from sessions.push.redirects import WAIT_SECONDS_MAX, RedirectLinks
@@ -379,10 +379,9 @@ class Barriers:
         Both arguments are client IDs: `origin` has sent CLIENT TRACKING ON REDIRECT `client`.
         """
         trackers = self.dispatcher.trackers
-        for target in sessions_of(self.dispatcher):
-            if target.id == client:
-                trackers.add_target(target)
-                return partial(send_here, trackers, target)
+        if (target := self.clients.find(client)) is not None:
+            trackers.add_target(target)
+            return partial(send_here, trackers, target)
         path = await self.find_client(client)
         link = None if path is None else await self.redirects.connect(path)
         return None if link is None else partial(link.add, client, origin)

@@ -64,19 +64,22 @@ def sessions_of(dispatcher: Dispatcher) -> Iterator[Session]:
             yield session
 
 
+def sessions_with(dispatcher: Dispatcher, ids: Iterable[int] | None) -> list[Session]:
+    """Return the open client sessions that have these IDs, or all for None."""
+    if ids is None:
+        return list(sessions_of(dispatcher))
+    found = map(dispatcher.clients.get, sorted(set(ids)))
+    return [session for session in found if session is not None and not session.closed]
+
+
 async def describe_clients(
     dispatcher: Dispatcher, kind: str | None = None, ids: Iterable[int] | None = None
 ) -> list[list[Any]]:
-    """Return [id, CLIENT LIST line] for each client, filtered by type (`kind`) or IDs. O(clients).
+    """Return [id, CLIENT LIST line] for each client, filtered by type (`kind`) or IDs.
 
     Yield to the event loop every DESCRIBING_SECONDS, so that other clients are still served.
     """
-    wanted = None if ids is None else frozenset(ids)
-    found = [
-        session
-        for session in sessions_of(dispatcher)
-        if (kind is None or session.kind == kind) and (wanted is None or session.id in wanted)
-    ]
+    found = [one for one in sessions_with(dispatcher, ids) if kind is None or one.kind == kind]
     lines: list[list[Any]] = []
     until = time.monotonic() + DESCRIBING_SECONDS
     for session in found:
@@ -94,7 +97,7 @@ def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -
     If the client with ID `caller` matches, it is closed only after it has received its reply.
     """
     killed = 0
-    for session in list(sessions_of(dispatcher)):
+    for session in sessions_with(dispatcher, [filters["id"]] if "id" in filters else None):
         if not _matches(session, filters, caller):
             continue
         killed += 1
@@ -171,7 +174,6 @@ class ClientControl:
         self._before_block: tuple[str, list[Session], frozenset[Session]] = "", [], frozenset()
         self.timer: asyncio.TimerHandle | None = None
         self.redirect_listener = RedirectListener(loop, self._deliver_redirected)
-        self.found: dict[int, Session] = {}  # caches `find`
         # (EVALSHA or FCALL, script) -> whether it declares no-writes. Cached for the current pause.
         self.readers: dict[tuple[bytes, bytes], bool] = {}
         # While slots are paused for a migration, new multi-shard commands wait for this event.
@@ -242,19 +244,8 @@ class ClientControl:
         return broken
 
     def find(self, client: int) -> Session | None:
-        """Return the session with this client ID, or None.
-
-        O(clients), but O(1) for a session that an earlier call has found.
-        """
-        found = self.found.get(client)
-        if found is not None and found.id == client and not found.closed:
-            return found
-        self.found = {id: one for id, one in self.found.items() if id == one.id and not one.closed}
-        for session in sessions_of(self.dispatcher):
-            if session.id == client:
-                self.found[client] = session
-                return session
-        return None
+        """Return the open session with this client ID, or None. O(1)"""
+        return next(iter(sessions_with(self.dispatcher, [client])), None)
 
     def _unblock(self, client: int, error: bool) -> Any:
         session = self.find(client)
