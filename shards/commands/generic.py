@@ -22,8 +22,7 @@ from protocol.replies import elements
 from protocol.scan_pages import merge_pages
 from protocol.strategies import Compute, FanOut, PerKey, Rename, Stepwise
 from shards.arguments.options import Option, Options, int32, word
-from shards.commands.propagation import propagate_copy, propagate_flush, restore_for_copy
-from shards.inspect.unseen import unseen
+from shards.commands.propagation import propagate_flush, restore_for_copy
 from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
@@ -152,8 +151,6 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
 
     `databases` is the number of databases, and `current` is the client's selected database.
     """
-    if len(args) == 3 and args[1] != args[2]:
-        return CopyOptions(current, False)
     options = Options(
         Option(b"REPLACE"), Option(b"DB", lambda argument: database_number(argument, databases))
     ).parse(args, 3)
@@ -188,21 +185,9 @@ def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | No
         leaves_database=lambda args: len(args) > 4,
     ),
 )
-def copy(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def copy() -> None:
     """Copy a key with its expiry to another name or database. O(N) for N nested items."""
-    source, target = args[1], args[2]
-    # A cluster node has only database 0.
-    options = copy_options(args, 1 if ctx.cluster else ctx.databases, ctx.database)
-
-    if not ctx.exists(source, touch=True) or (
-        not options.replace and ctx.exists(target, database=options.database, write=True)
-    ):
-        reply.integer(0)
-        return
-    ctx.copy(source, target, options.database)
-    propagate_copy(ctx, args, options.database)
-    ctx.changed(target, b"copy_to", database=options.database)
-    reply.integer(1)
 
 
 @command(
@@ -637,10 +622,8 @@ def object_refcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if not ctx.look(args[2]):
         reply.null()
         return
-    encoding = ctx.keyspace.encoding(ctx.database, args[2])
-    with unseen(ctx):
-        text = ctx.write_string(args[2]) if encoding == b"int" else None
-    reply.integer(references(ctx, encoding, text))
+    text = ctx.keyspace.encoded_integer(ctx.database, args[2])
+    reply.integer(1 if text is None else references(ctx, b"int", text))
 
 
 def references(ctx: Context, encoding: bytes | None, text: bytes | None) -> int:

@@ -1,5 +1,8 @@
 """Native handlers of the commands that generic.py declares."""
 
+from shards.commands.generic import copy_options
+from shards.commands.propagation import propagate_copy
+
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, strlen
 
@@ -11,18 +14,18 @@ from shards.commands.arguments_native cimport (
 )
 from shards.commands.common_native cimport is_word
 from shards.lane.context cimport Context
-from shards.lane.context_handler cimport add_with_context, arg_bytes
+from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_raw
 from shards.lane.events cimport (
-    EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST, EVENT_RENAME_FROM, EVENT_RENAME_TO,
+    EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST, EVENT_RENAME_FROM, EVENT_RENAME_TO,
 )
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
 )
 from shards.keyspace.entry cimport entry_pointer
-from shards.keyspace.store cimport store_has_passed, store_rename
+from shards.keyspace.store cimport store_copy, store_has_passed, store_rename
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_delete, store_read,
     store_set_expire, store_write,
@@ -227,6 +230,30 @@ cdef int persist(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return reply_count(out, 1)
 
 
+cdef inline bint is_own_name(const Argv *argv, const Arg *name) noexcept nogil:
+    return argv.key.length == name.length and memcmp(argv.key.data, name.data, name.length) == 0
+
+
+cdef int copy(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef bint replaces = argv.argc == 4 and is_word(&argv.args[3], b"replace", 7)
+    cdef uint32_t database = shard.database
+    cdef Key target
+    if argv.argc > 3 + <uint32_t>replaces or is_own_name(argv, &argv.args[2]):
+        # A cluster node has only database 0.
+        options = copy_options(arg_list(argv, 0), 1 if ctx.cluster else ctx.databases, database)
+        database, replaces = options.database, options.replace
+    key_at(shard, &argv.args[2], &target)
+    target.database = shard.store.physical[database]
+    if store_read(shard.store, &argv.key, True) == NULL or (
+            not replaces and store_write(shard.store, &target) != NULL):
+        return reply_count(out, 0)
+    store_copy(shard.store, &argv.key, &target)
+    if shard_logs(shard):
+        propagate_copy(ctx, arg_list(argv, 0), database)
+    shard_changed(shard, &target, EVENT_COPY_TO, 1)
+    return reply_count(out, 1)
+
+
 cdef int rename_key(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
                     bint overwrites) except -1:
     cdef const Arg *name = &argv.args[2]
@@ -235,9 +262,8 @@ cdef int rename_key(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
     if entry == NULL:
         return fail(out, b"ERR no such key")
     key_at(shard, name, &target)
-    cdef bint moves = (
-        (argv.key.length != name.length or memcmp(argv.key.data, name.data, name.length) != 0)
-        and (overwrites or store_write(shard.store, &target) == NULL))
+    cdef bint moves = not is_own_name(argv, name) and (
+        overwrites or store_write(shard.store, &target) == NULL)
     if moves:
         relink = None
         if naming_hooks[<int>entry_type(entry)].renaming != NULL:
@@ -279,5 +305,6 @@ def register(NativeLane lane):
     lane.add("EXPIRETIME", expiretime)
     lane.add("PEXPIRETIME", pexpiretime)
     lane.add("PERSIST", persist)
+    add_with_context(lane, "COPY", copy)
     add_with_context(lane, "RENAME", rename)
     add_with_context(lane, "RENAMENX", renamenx)

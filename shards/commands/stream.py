@@ -141,52 +141,9 @@ def xackdel() -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def xsetid(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xsetid() -> None:
     """Set a stream's last ID, and optionally its entries-added and max-deleted ID. O(1)."""
-    id = strict_id(args[2])
-    added: int | None = None
-    max_deleted = LOWEST
-    index = 3
-    while index < len(args):
-        option = word(args[index])
-        if index + 1 == len(args):
-            raise CommandError(SYNTAX)
-        if option == b"ENTRIESADDED":
-            added = int64(args[index + 1])
-            if added < 0:
-                raise CommandError(b"ERR entries_added must be positive")
-        elif option == b"MAXDELETEDID":
-            max_deleted = strict_id(args[index + 1])
-            if id < max_deleted:
-                raise CommandError(
-                    b"ERR The ID specified in XSETID is smaller than the provided "
-                    b"max_deleted_entry_id"
-                )
-        else:
-            raise CommandError(SYNTAX)
-        index += 2
-
-    view = StreamView.open(ctx, args[1], write=True)
-    if view is None:
-        raise CommandError(NO_SUCH_KEY)
-    if id < view.max_deleted_id:
-        raise CommandError(
-            b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
-        )
-    if view.length:
-        top = view.top()
-        if top is not None and id < top:
-            raise CommandError(
-                b"ERR The ID specified in XSETID is smaller than the target stream top item"
-            )
-        if added is not None and view.length > added:
-            raise CommandError(
-                b"ERR The entries_added specified in XSETID is smaller than the target stream "
-                b"length"
-            )
-    view.set_ids(id, added, None if max_deleted == LOWEST else max_deleted)
-    ctx.changed(args[1], b"xsetid")
-    reply.ok()
 
 
 # Reading

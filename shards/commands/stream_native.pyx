@@ -1,4 +1,4 @@
-"""Native handlers of the commands that add, trim and delete stream entries."""
+"""Native handlers of the commands that add, trim and delete stream entries, and of XSETID."""
 
 from protocol.errors import SYNTAX, CommandError, wrong_count
 from shards.arguments.options import word
@@ -9,10 +9,10 @@ from shards.views.stream import BAD_ID
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_header, reply_integer, reply_null
-from shards.commands.arguments_native cimport integer_from
+from shards.commands.arguments_native cimport fail, integer_from
 from shards.commands.common_native cimport is_word
 from shards.commands.stream_access cimport (
     find_group, is_highest, is_sign, log_id, open_stream,
@@ -22,7 +22,7 @@ from shards.keyspace.store cimport Key, store_pool, store_set_value
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.effects cimport log_argument, log_command, log_raw
-from shards.lane.events cimport EVENT_GROUP_STATE, EVENT_XADD, EVENT_XDEL, EVENT_XTRIM
+from shards.lane.events cimport EVENT_GROUP_STATE, EVENT_XADD, EVENT_XDEL, EVENT_XSETID, EVENT_XTRIM
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
@@ -35,7 +35,7 @@ from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
     TRIM_ID, TRIM_LENGTH, TRIM_NONE, Group, NamePlace, Stream, Trim, id_increment, names_next,
     pending_find, stream_acknowledge, stream_append, stream_delete, stream_edge, stream_fits,
-    stream_new, stream_trim,
+    stream_new, stream_top, stream_trim,
 )
 from shards.views.stream cimport parse_id, reply_id, require_id, view_of
 
@@ -501,10 +501,52 @@ cdef int xackdel(Context ctx, Shard *shard, const Argv *argv, Buffer *out) excep
     return delete_entries(shard, argv, out, True)
 
 
+cdef int xsetid(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Id id, top, max_deleted = Id(0, 0)
+    cdef int64_t added = -1
+    cdef const Arg *option
+    cdef uint32_t at
+    require_id(argv.args[2].data, argv.args[2].length, &id)
+    for at in range(3, argv.argc, 2):
+        option = &argv.args[at]
+        if at + 1 < argv.argc and is_word(option, b"entriesadded", 12):
+            added = integer_from(option + 1, NULL)
+            if added < 0:
+                return fail(out, b"ERR entries_added must be positive")
+        elif at + 1 < argv.argc and is_word(option, b"maxdeletedid", 12):
+            require_id(option[1].data, option[1].length, &max_deleted)
+            if id_compare(id, max_deleted) < 0:
+                return fail(out, b"ERR The ID specified in XSETID is smaller than the provided "
+                                 b"max_deleted_entry_id")
+        else:
+            raise CommandError(SYNTAX)
+    cdef Stream *stream = open_stream(shard, &argv.key, True)
+    if stream == NULL:
+        return fail(out, b"ERR no such key")
+    if id_compare(id, stream.max_deleted_id) < 0:
+        return fail(
+            out, b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
+    if stream.length and stream_top(stream, &top) and id_compare(id, top) < 0:
+        return fail(
+            out, b"ERR The ID specified in XSETID is smaller than the target stream top item")
+    if 0 <= added < <int64_t>stream.length:
+        return fail(out, b"ERR The entries_added specified in XSETID is smaller than the target "
+                         b"stream length")
+    stream.last_id = id
+    if added >= 0:
+        stream.entries_added = <uint64_t>added
+    if max_deleted.ms or max_deleted.sequence:
+        stream.max_deleted_id = max_deleted
+    shard_changed(shard, &argv.key, EVENT_XSETID, 1)
+    buffer_append(out, b"+OK\r\n", 5)
+    return NATIVE_DONE
+
+
 def register(NativeLane lane):
     """Add these native handlers to a shard's lane."""
     add_with_context(lane, "XADD", xadd)
     add_with_context(lane, "XTRIM", xtrim)
+    add_with_context(lane, "XSETID", xsetid)
     add_with_context(lane, "XDEL", xdel)
     add_with_context(lane, "XDELEX", xdelex)
     add_with_context(lane, "XACKDEL", xackdel)

@@ -610,6 +610,14 @@ cdef class Keyspace:
         cdef Entry *entry = store_find(self.store, &native)
         return ENCODING_NAMES[<int>entry_plain_encoding(entry)] if entry != NULL else None
 
+    def encoded_integer(self, int database, bytes key) -> bytes | None:
+        """A key's value if its encoding is "int". No access is counted. O(1)"""
+        cdef Key native = self.key(key, database)
+        cdef Entry *entry = store_find(self.store, &native)
+        if entry == NULL or entry_plain_encoding(entry) != ENCODING_INT:
+            return None
+        return self.string_bytes(entry)
+
     def idle_seconds(self, int database, bytes key) -> int | None:
         """Seconds since the key was last touched (OBJECT IDLETIME). O(1)"""
         cdef Key native = self.key(key, database)
