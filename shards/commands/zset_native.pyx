@@ -33,7 +33,10 @@ from shards.lane.handler cimport (
 )
 from shards.keyspace.keyspace cimport TYPE_ZSET, Entry, Key, entry_type, store_random
 from shards.arguments.ranges cimport lex_end, score_end
-from shards.types.scoretree cimport BY_LEX, BY_SCORE, ZsetRange
+from shards.types.dict cimport dict_hash
+from shards.types.kinds cimport ENCODING_LISTPACK
+from shards.types.scorenames cimport CACHED_MEMBERS_MAX, PREFETCHED_MEMBERS_MAX, names_prefetch
+from shards.types.scoretree cimport BY_LEX, BY_SCORE, Zset, ZsetRange, zset_count
 from shards.types.zset cimport (
     ADD_GT, ADD_INCREMENT, ADD_INSERTED, ADD_LT, ADD_NAN, ADD_NX, ADD_REFUSED, ADD_UPDATED, ADD_XX,
     Added, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_count_ahead, sorted_count_range,
@@ -115,6 +118,22 @@ cdef inline bint score_of(const Arg *arg, double *score) noexcept nogil:
     return parse_double(arg.data, arg.length, score)
 
 
+cdef inline void prefetch_members(const SortedSet *set, const Arg *members, uint32_t stride,
+                                  uint32_t at, uint32_t count) noexcept nogil:
+    """Call before looking up member `at` of `count`, so that their cache misses overlap."""
+    cdef const Zset *zset = <const Zset *>set.value
+    cdef uint64_t hashes[PREFETCHED_MEMBERS_MAX]
+    cdef uint32_t i
+    if (at % PREFETCHED_MEMBERS_MAX or count - at < 2 or set.encoding == ENCODING_LISTPACK
+            or zset_count(zset) <= CACHED_MEMBERS_MAX):
+        return
+    members += at * stride
+    count = min(count - at, <uint32_t>PREFETCHED_MEMBERS_MAX)
+    for i in range(count):
+        hashes[i] = dict_hash(zset.members, members[i * stride].data, members[i * stride].length)
+    names_prefetch(zset.members, zset.leaves, hashes, count)
+
+
 cdef int add_members(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, int flags,
                      bint show_changed) noexcept:
     """ZADD without INCR, its options read."""
@@ -148,6 +167,7 @@ cdef int add_members(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, i
             score = scores[i]
         else:
             score_of(&argv.args[at + 2 * i], &score)
+        prefetch_members(&set, &argv.args[at + 1], 2, i, count)
         member = &argv.args[at + 2 * i + 1]
         outcome = sorted_add(&set, flags, score, member.data, member.length, &result)
         inserted += outcome == ADD_INSERTED
@@ -259,6 +279,8 @@ cdef int reply_scores(Shard *shard, const Argv *argv, Buffer *out, bint as_array
     if as_array:
         reply_header(out, c"*", argv.argc - 2)
     for i in range(2, argv.argc):
+        if entry != NULL:
+            prefetch_members(&set, &argv.args[2], 1, i - 2, argv.argc - 2)
         if entry != NULL and sorted_find(
                 &set, argv.args[i].data, argv.args[i].length, &score, NULL):
             reply_double(out, shard.resp, score)
@@ -324,6 +346,7 @@ cdef int zrem(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         return reply_wrong_type(out)
     if entry != NULL:
         for i in range(2, argv.argc):
+            prefetch_members(&set, &argv.args[2], 1, i - 2, argv.argc - 2)
             removed += sorted_remove(&set, argv.args[i].data, argv.args[i].length)
             if sorted_length(&set) == 0:
                 break

@@ -13,11 +13,18 @@ from shards.memory.allocation cimport Pool
 from shards.types.dict cimport Dict
 from shards.types.scoreleaf cimport Leaf, Scored
 
+cdef enum:
+    CACHED_MEMBERS_MAX = 16384  # so many probably stay in the CPU's cache, and need no prefetching
+    PREFETCHED_MEMBERS_MAX = 16
+
 ctypedef void (*NameVisit)(void *context, const Leaf *leaf, uint32_t place) noexcept nogil
 
 # The member's leaf, or NULL. O(1)
 cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const char *member, size_t n,
                       uint32_t *place) noexcept nogil
+# A hint that names_find comes next for up to PREFETCHED_MEMBERS_MAX hashes.
+cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashes,
+                         uint32_t count) noexcept nogil
 # The member must be in that leaf already, and all other references must be correct.
 cdef void names_add(Pool *pool, Dict *names, Leaf **leaves, uint64_t hash,
                     uint32_t id) noexcept nogil

@@ -15,8 +15,8 @@ from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, Scored, leaf_member,
 cdef enum:
     NOWHERE = LEAF_ENTRIES_MAX
     CACHE_LINE = 64
-    CACHED_MEMBERS_MAX = 65536  # a new index for so many is still in the CPU's cache
-    HEAD_LINES = 7              # of a leaf: usually all but its members
+    BLOCK_LINES = 3             # of a typical bucket
+    LEAF_LINES = 16             # of a typical leaf
 
 
 # A reference is the tag, followed by the leaf's ID.
@@ -49,10 +49,13 @@ cdef inline uint8_t *find_reference(const Dict *names, uint64_t hash, uint32_t i
     return reference
 
 
-cdef inline void prefetch_head(const Leaf *leaf) noexcept nogil:
+cdef inline void prefetch_lines(const Dict *names, const void *start,
+                                uint32_t lines) noexcept nogil:
+    """Their cache misses would otherwise follow each other."""
     cdef uint32_t line
-    for line in range(HEAD_LINES):
-        prefetch(<const char *>leaf + line * CACHE_LINE)
+    if names.count > CACHED_MEMBERS_MAX:
+        for line in range(lines):
+            prefetch(<const char *>start + line * CACHE_LINE)
 
 
 cdef inline uint32_t next_tagged(const Leaf *leaf, uint32_t place, uint8_t tag) noexcept nogil:
@@ -75,7 +78,27 @@ cdef void hash_all(const Dict *names, const Leaf *leaf, uint32_t place, uint32_t
         hashes[i] = hash_at(names, leaf, place + i)
         dict_prefetch_bucket(names, hashes[i])
     for i in range(count):
-        dict_prefetch_block(names, hashes[i])
+        prefetch_lines(names, block_of(names, hashes[i]), BLOCK_LINES)
+
+
+cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashes,
+                         uint32_t count) noexcept nogil:
+    cdef uint32_t ids[PREFETCHED_MEMBERS_MAX]
+    cdef const Block *block
+    cdef uint32_t i, at
+    for i in range(count):
+        dict_prefetch_bucket(names, hashes[i])
+    for i in range(count):
+        prefetch_lines(names, block_of(names, hashes[i]), BLOCK_LINES)
+    for i in range(count):
+        block, ids[i] = block_of(names, hashes[i]), 0
+        for at in range(block.count if block != NULL else 0):
+            if reference_at(block, at)[0] == name_tag(hashes[i]):
+                ids[i] = leaf_id(reference_at(block, at))
+                prefetch(&leaves[ids[i]])
+                break
+    for i in range(count):
+        prefetch_lines(names, leaves[ids[i]], LEAF_LINES if ids[i] else 0)
 
 
 cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const char *member, size_t n,
@@ -86,10 +109,11 @@ cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const cha
     cdef size_t length = 0
     cdef Leaf *leaf
     cdef uint32_t i, at
+    prefetch_lines(names, block, BLOCK_LINES)
     for i in range(block.count if block != NULL else 0):
         if unlikely(reference_at(block, i)[0] == tag):
             leaf = leaves[leaf_id(reference_at(block, i))]
-            prefetch_head(leaf)
+            prefetch_lines(names, leaf, LEAF_LINES)
             at = next_tagged(leaf, 0, tag)
             while at != NOWHERE:
                 other = leaf_member(leaf, at, &length)
@@ -105,18 +129,18 @@ cdef uint32_t resolve(const Dict *names, const Leaf *leaf, uint32_t bucket,
     """The place in `leaf` of the member that a bucket's reference number `i` stands for."""
     cdef const Block *block = dict_place(names, bucket)[0]
     cdef uint8_t tag = reference_at(block, i)[0]
-    cdef uint32_t other, twins = 0, place = next_tagged(leaf, 0, tag)
-    if place == NOWHERE or next_tagged(leaf, place + 1, tag) == NOWHERE:
+    cdef uint32_t other, following, twins = 0, place = next_tagged(leaf, 0, tag)
+    if place == NOWHERE or (following := next_tagged(leaf, place + 1, tag)) == NOWHERE:
         return place
     for other in range(i):
-        twins += (leaf_id(reference_at(block, other)) == leaf.id
-                  and reference_at(block, other)[0] == tag)
-    while place != NOWHERE:
+        twins += ((leaf_id(reference_at(block, other)) == leaf.id)
+                  & (reference_at(block, other)[0] == tag))
+    while following != NOWHERE:     # the last candidate needs no hash
         if dict_bucket(names, hash_at(names, leaf, place)) == bucket:
             if twins == 0:
                 break
             twins -= 1
-        place = next_tagged(leaf, place + 1, tag)
+        place, following = following, next_tagged(leaf, following + 1, tag)
     return place
 
 
@@ -223,7 +247,8 @@ cdef uint64_t names_scan(const Dict *names, Leaf **leaves, uint64_t cursor, Name
     cdef const Block *block = dict_place(names, bucket)[0]
     cdef const Leaf *leaf
     if block != NULL:
-        prefetch_leaves(leaves, block)
+        if names.count > CACHED_MEMBERS_MAX:
+            prefetch_leaves(leaves, block)
         for i in range(block.count):
             leaf = leaves[leaf_id(reference_at(block, i))]
             visit(context, leaf, resolve(names, leaf, bucket, i))
