@@ -18,6 +18,9 @@ python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
 python -m bench.macro --scenario types       hot commands of every data type, by pipeline depth
 python -m bench.macro --scenario commands    CPU time of every command beside Redis 8
 python -m bench.macro --scenario large       the same with large values and many keys
+python -m bench.macro --scenario sorted-sets the same on sorted sets of a thousand and a million
+python -m bench.macro --scenario growth      CPU time with ten times the input
+python -m bench.macro --scenario density     bytes per element of common shapes of data
 python -m bench.macro --scenario several     commands over several keys, on two shards
 python -m bench.macro --scenario scripts     EVAL and EVALSHA
 python -m bench.macro --scenario bigzset     a sorted set of a million members
@@ -39,6 +42,8 @@ python -m bench.macro --tree ../old --opt-in shardis-1+1@old
 python -m bench.macro --row "spin=--some-option 1"
 python -m bench.macro report FILE            the table of an earlier result
 python -m bench.macro publish FILE           publish an earlier result
+
+SHARDIS_BENCH_REDIS and SHARDIS_BENCH_VALKEY name other programs as Redis 8 and Valkey 9.
 """
 
 from __future__ import annotations
@@ -54,13 +59,15 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import Any, Protocol
 
 from bench.macro import (
     busy_saves,
     busy_shards,
+    density,
     few_clients,
     full_memory,
+    growth,
     large_sweep,
     machine,
     mixed,
@@ -82,9 +89,8 @@ from bench.macro import (
     under_move,
     under_save,
 )
-from bench.macro.cases import Case
 from bench.macro.every_command import COMMANDS
-from bench.macro.large_cases import LARGE_CASES, LargeCase
+from bench.macro.large_cases import LARGE_CASES
 from bench.macro.servers import (
     DEFAULT,
     FIXED,
@@ -96,16 +102,19 @@ from bench.macro.servers import (
     ServerFailed,
     Variant,
     of_tree,
+    program_of,
     with_options,
 )
+from bench.macro.sorted_set_cases import SORTED_SETS
 from bench.macro.targets import BASELINE
 from bench.macro.type_cases import BIG_ZSET, LOGGED, SCRIPTS, SEVERAL_KEYS, TYPES
-from bench.macro.workloads import MIXED, WORKLOADS, Workload
+from bench.macro.workloads import MIXED, WORKLOADS
 from scripts import oracles
 
 CASES = {
     "types": TYPES,
     "commands": COMMANDS,
+    "sorted-sets": SORTED_SETS,
     "bigzset": BIG_ZSET,
     "several": SEVERAL_KEYS,
     "scripts": SCRIPTS,
@@ -114,6 +123,7 @@ CASES = {
 }
 SURVEYS = {
     "commands": sweep.sweep,
+    "sorted-sets": sweep.sweep,
     "everysec": persistence.logged("everysec"),
     "always": persistence.logged("always"),
 }
@@ -132,7 +142,7 @@ PLAIN = {
     "eviction": full_memory.eviction,
 }
 HEAVY = {"busy-shards": busy_shards.REQUESTS, "long-commands": busy_shards.LONG_REQUESTS}
-OWN_SERVERS = ("scaling", "mixed", "busy-saves", "few-clients", *HEAVY)  # these ignore --rows
+OWN_SERVERS = ("scaling", "mixed", "busy-saves", "few-clients", "growth", *HEAVY)  # without --rows
 RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> default rounds, seconds per run and pipeline depths.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
@@ -151,7 +161,10 @@ SCENARIOS: dict[str, tuple[int, float, str]] = {
     "startup": (1, 0.0, ""),
     "types": (5, 0.7, "1,16,50"),
     "commands": (3, 0.015, "50"),
+    "sorted-sets": (5, 0.015, "50"),
     "large": (3, 0.0, ""),
+    "growth": (1, 0.0, ""),
+    "density": (1, 0.0, ""),
     "bigzset": (5, 1.0, "16"),
     "several": (5, 1.0, "1,16"),
     "scripts": (5, 0.5, "1,16,50"),
@@ -233,13 +246,19 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     elif chosen.scenario == "stalls":
         baseline = NEWEST
         names = [baseline, "valkey9", DEFAULT, THREE_SHARDS]
+    elif chosen.scenario == "sorted-sets":
+        baseline = NEWEST
+        names = [baseline, DEFAULT]
+    elif chosen.scenario == "density":
+        baseline = NEWEST
+        names = [baseline, "valkey9", DEFAULT]
     elif chosen.scenario == "large":
         baseline = NEWEST
         names = [baseline, THREE_SHARDS]
     elif chosen.scenario == "overview":
         names = [variant.name for variant in OVERVIEW]
         for release in (NEWEST, "valkey9"):
-            if oracles.find(release) is None:
+            if program_of(release) is None:
                 names = [name for name in names if not name.startswith(release)]
                 scenarios.say(oracles.advice(release))
         if NEWEST not in names:
@@ -273,9 +292,14 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     return [known[name] for name in names] + [with_options(text) for text in chosen.row]
 
 
-def select_cases[
-    Measured: (Case, LargeCase, busy_shards.Request, few_clients.Load, transactions.Rate, Workload)
-](chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[Measured]:
+class Named(Protocol):
+    @property
+    def name(self) -> str: ...
+
+
+def select_cases[Measured: Named](
+    chosen: argparse.Namespace, cases: Sequence[Measured]
+) -> list[Measured]:
     """Return the cases that --cases names, or all of them by default. Exits on an unknown name."""
     known = {case.name: case for case in cases}
     names = chosen.cases.split(",") if chosen.cases else list(known)
@@ -337,6 +361,10 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         return result | few_clients.few_clients(options, select_cases(chosen, few_clients.LOADS))
     if chosen.scenario == "large":
         return result | large_sweep.sweep(variants, options, select_cases(chosen, LARGE_CASES))
+    if chosen.scenario == "growth":
+        return result | growth.growth(options, select_cases(chosen, growth.TASKS))
+    if chosen.scenario == "density":
+        return result | density.density(variants, select_cases(chosen, density.SHAPES))
     if chosen.scenario == "stalls":
         return result | stalls.stalls(variants, options)
     if chosen.scenario in CASES:

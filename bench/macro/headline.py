@@ -8,7 +8,7 @@ from statistics import geometric_mean, median
 from typing import Any, Final, NamedTuple
 
 from bench import capacity_report
-from bench.macro import busy_shards, few_clients, overview, report_cache, snapshots
+from bench.macro import busy_shards, density, few_clients, overview, report_cache, snapshots
 from bench.macro.load import CLIENTS
 from bench.macro.report_overview import Overview
 from bench.macro.servers import DEFAULT, NEWEST
@@ -82,8 +82,16 @@ def costs(result: dict[str, Any]) -> Iterator[Row]:
         if common := waits[0].keys() & waits[1].keys():
             redis, ours = (max(row[event] for event in common) for row in waits)
             yield Row("Longest wait during KEYS, a save and the like", redis, ours, "{:,.0f} ms")
-    redis, ours = (result["memory"][row]["rss_per_key"] for row in (NEWEST, DEFAULT))
-    yield Row("Memory per small key", redis, ours, "{:.0f} bytes")
+    if part := result.get("density"):
+        redis, ours = (density.mean(part, row) for row in (NEWEST, DEFAULT))
+        label = f"Memory per element, mean of {len(part['rows'])} shapes"
+        yield Row(label, redis, ours, "{:.0f} bytes")
+        shape = density.worst_shape(part)
+        redis, ours = (part["rows"][shape][row] for row in (NEWEST, DEFAULT))
+        yield Row(f"Our worst shape: {shape.lower()}", redis, ours, "{:.0f} bytes")
+    else:
+        redis, ours = (result["memory"][row]["rss_per_key"] for row in (NEWEST, DEFAULT))
+        yield Row("Memory per small key", redis, ours, "{:.0f} bytes")
     if part := result.get("cache"):
         redis, ours = (report_cache.mean_misses(part, at) for at in report_cache.HEADLINE)
         yield Row("Cache misses, with our opt-in eviction policy", redis, ours, "{:.1%}")

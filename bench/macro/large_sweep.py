@@ -57,8 +57,8 @@ class Client:
     It loads the dataset into databases 0 and 2, so that modified keys in 0 can be restored from 2.
     """
 
-    def __init__(self, server: Server) -> None:
-        self.pids = process.tree(server.roots[0])
+    def __init__(self, server: Server, pids: Sequence[int] = ()) -> None:
+        self.pids = pids or process.tree(server.roots[0])
         self.connection = socket.create_connection(("127.0.0.1", server.port), load.RUN_SECONDS_MAX)
 
     def close(self) -> None:
@@ -72,6 +72,18 @@ class Client:
                 raise ServerFailed("the connection was closed")
             data += chunk
         return replies(bytes(data))[:-1]
+
+    def run(self, commands: Iterable[Args]) -> list[bytes]:
+        """As `send`, but raises ServerFailed on an error reply."""
+        found = self.send(commands)
+        if error := next((reply for reply in found if reply.startswith(b"-")), None):
+            raise ServerFailed(error.decode(errors="replace").strip())
+        return found
+
+    def cpu_ms(self) -> float:
+        """The server's CPU time so far."""
+        time.sleep(0.001)  # the clock of a running process lags until it is descheduled
+        return sum(map(process.own_cpu_seconds, self.pids)) * 1e3
 
     def load(self, dataset: Dataset) -> None:
         self.send([[b"FLUSHALL"]])
@@ -89,10 +101,9 @@ class Client:
 
     def timed(self, commands: list[Args]) -> tuple[float, bytes]:
         """Run the commands. Return the server's CPU time in ms, and the last reply."""
-        before = sum(map(process.own_cpu_seconds, self.pids))
+        before = self.cpu_ms()
         reply = self.send(commands)[-1]
-        time.sleep(0.001)  # the clock of a running process lags until it is descheduled
-        return (sum(map(process.own_cpu_seconds, self.pids)) - before) * 1e3, reply
+        return self.cpu_ms() - before, reply
 
 
 def written_keys(reference: Client, args: Args) -> list[bytes]:

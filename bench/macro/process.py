@@ -75,7 +75,7 @@ def reaped_cpu_seconds(roots: list[int]) -> float:
     return sum(int(fields[13]) + int(fields[14]) for fields in stats) / os.sysconf("SC_CLK_TCK")
 
 
-def _sum_kib(roots: list[int], file: str, field: str) -> int:
+def _sum_kib(roots: list[int], file: str, *fields: str) -> int:
     total = 0
     for root in roots:
         for pid in tree(root):
@@ -83,10 +83,7 @@ def _sum_kib(roots: list[int], file: str, field: str) -> int:
                 lines = (PROC / str(pid) / file).read_text().splitlines()
             except FileNotFoundError, ProcessLookupError:
                 continue
-            for line in lines:
-                if line.startswith(field):
-                    total += int(line.split()[1]) * 1024
-                    break
+            total += sum(int(line.split()[1]) * 1024 for line in lines if line.startswith(fields))
     return total
 
 
@@ -104,6 +101,11 @@ def pss_bytes(roots: list[int]) -> int:
     PSS divides each shared page among the processes that map it.
     """
     return _sum_kib(roots, "smaps_rollup", "Pss:")
+
+
+def private_bytes(roots: list[int]) -> int:
+    """Return their PSS without the pages of files, which other programs may share or evict."""
+    return _sum_kib(roots, "smaps_rollup", "Pss_Anon:", "Pss_Shmem:")
 
 
 def anonymous_bytes() -> int:

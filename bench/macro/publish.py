@@ -10,6 +10,7 @@ from bench import capacity_report
 from bench.macro import (
     busy_saves,
     busy_shards,
+    density,
     few_clients,
     headline,
     large_sweep,
@@ -52,6 +53,7 @@ PARTS = {
     "cache": "cache",
     "commands": "sweep",
     "large": "large",
+    "density": "density",
     "snapshots": "snapshots",
     "stalls": "stalls",
 }
@@ -98,6 +100,8 @@ def pages(root: Path) -> dict[Path, str]:
             details += f"\n\n### Saving and restarting\n\n{snapshots.markdown(result['snapshots'])}"
         if "stalls" in result:
             details += f"\n\n### Stalls\n\n{stalls.markdown(result['stalls'])}"
+        if "density" in result:
+            details += f"\n\n### Memory by shape\n\n{density.markdown(result['density'])}"
         if "sweep" in result:
             details += f"\n\n### Slowest commands\n\n{sweep.slowest(result['sweep'])}"
         if "large" in result:

@@ -8,8 +8,10 @@ from typing import Any
 from bench.macro import (
     busy_saves,
     busy_shards,
+    density,
     few_clients,
     full_memory,
+    growth,
     large_sweep,
     persistence,
     report_mixed,
@@ -27,7 +29,10 @@ from bench.macro.report_overview import Overview
 from bench.macro.targets import BASELINE
 from bench.macro.throughput import TESTS, Throughput, table
 
-SELF_DESCRIBING = "busy-shards", "long-commands", "few-clients", "commands", "large", "snapshots"
+SELF_DESCRIBING = (
+    *("busy-shards", "long-commands", "few-clients", "commands", "large", "snapshots"),
+    *("sorted-sets", "density"),
+)
 
 
 def _head(result: dict[str, Any]) -> str:
@@ -117,6 +122,9 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "overview": lambda result: f"{Overview(result).details()}\n\n{Overview(result).absolute()}",
     "types": report_types.types,
     "commands": sweep.render,
+    "sorted-sets": sweep.render,
+    "growth": growth.render,
+    "density": lambda result: density.markdown(result["density"]),
     "large": lambda result: large_sweep.slowest(result["large"], None),
     "snapshots": lambda result: snapshots.markdown(result["snapshots"]),
     "mixed": lambda result: report_mixed.Report(result["mixed"]).markdown(),

@@ -23,7 +23,7 @@ from typing import Any
 from actors.system.container import processors
 from bench.macro import emulation, machine, overview, scenarios, servers
 from bench.macro.emulation import DEFAULT, FIXED, REFERENCE, Selection
-from bench.macro.servers import Server, ServerFailed, Variant
+from bench.macro.servers import Server, ServerFailed, Variant, program_of
 from bench.macro.workloads import SCRIPTED, WORKLOADS, Workload
 from scripts import oracles
 from shardctl.common.client import Client, Target
@@ -96,7 +96,7 @@ def sweep(
     `cpu_counts`, each method has its own default counts. REPLICATED runs only on real CPUs.
     """
     cpus = usable_cpus()
-    releases = [release for release in THREADED if oracles.find(release)]
+    releases = [release for release in THREADED if program_of(release)]
     reference = "redis8" if "redis8" in releases else "redis72"
     labels = {DEFAULT: "shardis default", FIXED: "shardis fixed", REFERENCE: _label(reference)}
     labels |= {name: f"{_label(name)} with I/O threads" for name in releases}
@@ -235,7 +235,7 @@ def _wait_until_online(primary: Server) -> None:
 
 
 def _label(release: str) -> str:
-    program = oracles.find(release)
+    program = program_of(release)
     if program is None:
         raise ServerFailed(oracles.advice(release))
     return f"{program.name.partition('-')[0].title()} {oracles.version(program)}"

@@ -25,6 +25,7 @@ from scripts import oracles
 ROOT = Path(__file__).resolve().parents[2]
 START_SECONDS_MAX = 30.0
 STOP_SECONDS_MAX = 10.0
+PROGRAM_VARIABLES = {"redis8": "SHARDIS_BENCH_REDIS", "valkey9": "SHARDIS_BENCH_VALKEY"}
 PING = b"*1\r\n$4\r\nPING\r\n"
 
 
@@ -170,9 +171,17 @@ def _stopped_on_failure(server: Server) -> Iterator[Server]:
         raise
 
 
+def program_of(release: str) -> Path | None:
+    """Return the server to compare with: the one that its variable names, or the tests' oracle."""
+    given = os.environ.get(PROGRAM_VARIABLES.get(release, ""))
+    if given and not oracles.version(Path(given)):
+        raise ServerFailed(f"{PROGRAM_VARIABLES[release]} names {given}, which does not run")
+    return Path(given).absolute() if given else oracles.find(release)
+
+
 @cache
 def _oracle(release: str) -> str:
-    program = oracles.find(release)
+    program = program_of(release)
     if program is None:
         raise ServerFailed(oracles.advice(release))
     return str(program)

@@ -110,7 +110,9 @@ def test_a_string_grows_past_the_lengths_that_the_header_holds(keyspace, key, ex
 
 @pytest.mark.parametrize("key", [b"", b"views:1234567", b"k" * 256], ids=len)
 def test_an_integer_of_any_width_replaces_any_other(keyspace, key):
-    edges = [sign * 2 ** (8 * n - 1) + off for n in range(1, 9) for sign in (1, -1) for off in (0, -1)]
+    edges = [
+        sign * 2 ** (8 * n - 1) + off for n in range(1, 9) for sign in (1, -1) for off in (0, -1)
+    ]
     numbers = [0, *(number for number in edges if -(2**63) <= number < 2**63)]
     for first in numbers:
         for second in numbers:
