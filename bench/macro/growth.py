@@ -188,15 +188,15 @@ def growth(options: Options, tasks: Sequence[Task]) -> dict[str, Any]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     rows: dict[str, dict[str, list[float]]] = {}
     for task in tasks:
-        say(task.name)
         rows[task.name] = {
             name: [
-                min(measure(start, task, size) for _ in range(options.rounds))
+                round(min(measure(start, task, size) for _ in range(options.rounds)), 1)
                 for size in (task.size // FACTOR, task.size)
             ]
             for name, start in SERVERS.items()
             if name != NEWEST or not task.needs_module
         }
+        say(f"{task.name}: {rows[task.name]}")
     return {"failed": {}, "growth": rows}
 
 

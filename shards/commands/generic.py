@@ -566,10 +566,9 @@ def object_help(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(2, flags="RO"),
     tips=("nondeterministic_output",),
 )
-def object_encoding(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def object_encoding() -> None:
     """Return how a key's value is stored in memory. O(1)."""
-    found = ctx.look(args[2])
-    reply.bulk_or_null(ctx.keyspace.encoding(ctx.database, args[2]) if found else None)
 
 
 @command(
@@ -617,13 +616,9 @@ def uses_lfu(ctx: Context) -> bool:
     keys=Keys(2, flags="RO"),
     tips=("nondeterministic_output",),
 )
-def object_refcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def object_refcount() -> None:
     """Return how many references there are to a key's value. O(1)."""
-    if not ctx.look(args[2]):
-        reply.null()
-        return
-    text = ctx.keyspace.encoded_integer(ctx.database, args[2])
-    reply.integer(1 if text is None else references(ctx, b"int", text))
 
 
 def references(ctx: Context, encoding: bytes | None, text: bytes | None) -> int:

@@ -1,13 +1,14 @@
 """Native handlers of the commands that generic.py declares."""
 
-from shards.commands.generic import copy_options
+from shards.commands.generic import copy_options, references
 from shards.commands.propagation import propagate_copy
+from shards.keyspace.keyspace import ENCODING_NAMES
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, strlen
 
 from protocol.buffer cimport Buffer, buffer_append
-from protocol.reply cimport reply_integer
+from protocol.reply cimport reply_bulk, reply_integer, reply_null
 from shards.commands.arguments_native cimport (
     EXPIRY_EX, EXPIRY_EXAT, EXPIRY_PX, EXPIRY_PXAT, ExpiryKind, expiry_to_ms, fail,
     fail_expire_time, fail_quoting, read_integer,
@@ -24,8 +25,8 @@ from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
 )
-from shards.keyspace.entry cimport entry_pointer
-from shards.keyspace.store cimport store_copy, store_has_passed, store_rename
+from shards.keyspace.entry cimport ENCODING_INT, entry_plain_encoding, entry_pointer, stored_integer
+from shards.keyspace.store cimport store_copy, store_has_passed, store_look, store_rename
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_delete, store_read,
     store_set_expire, store_write,
@@ -102,6 +103,26 @@ cdef int type_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     buffer_append(out, <const char *>name, len(name))
     buffer_append(out, b"\r\n", 2)
     return NATIVE_DONE
+
+
+cdef int object_encoding(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Entry *entry = store_look(shard.store, &argv.key)
+    if entry == NULL:
+        reply_null(out, shard.resp)
+        return NATIVE_DONE
+    cdef bytes name = ENCODING_NAMES[<int>entry_plain_encoding(entry)]
+    reply_bulk(out, name, len(name))
+    return NATIVE_DONE
+
+
+cdef int object_refcount(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef Entry *entry = store_look(shard.store, &argv.key)
+    if entry == NULL:
+        reply_null(out, shard.resp)
+        return NATIVE_DONE
+    if entry_plain_encoding(entry) != ENCODING_INT:
+        return reply_count(out, 1)
+    return reply_count(out, references(ctx, b"int", b"%d" % stored_integer(entry)))
 
 
 cdef int read_conditions(const Argv *argv, Buffer *out) noexcept nogil:
@@ -296,6 +317,8 @@ def register(NativeLane lane):
     lane.add("EXISTS", exists)
     lane.add("TOUCH", touch)
     lane.add("TYPE", type_)
+    lane.add("OBJECT|ENCODING", object_encoding)
+    add_with_context(lane, "OBJECT|REFCOUNT", object_refcount)
     lane.add("EXPIRE", expire)
     lane.add("PEXPIRE", pexpire)
     lane.add("EXPIREAT", expireat)

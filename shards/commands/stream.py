@@ -52,11 +52,6 @@ DELETE = Keys(1, flags="RW delete")
 # IDs
 
 
-def any_id(argument: bytes) -> StreamId:
-    """Parse an ID, or - and + for the lowest and highest. Raises CommandError."""
-    return strict_id(argument) if argument.startswith(b"(") else interval_start(argument)
-
-
 def text(argument: bytes) -> bytes:
     """Truncate an argument at its first NUL, as a C string would be."""
     return argument.partition(b"\0")[0]
@@ -540,11 +535,15 @@ def stream_of_group(ctx: Context, args: list[bytes], *, must_exist: bool = True)
     if view is None:
         raise CommandError(NO_KEY_FOR_GROUP)
     if must_exist and not view.has_group(args[3]):
-        raise CommandError(
-            b"NOGROUP No such consumer group '%s' for key name '%s'"
-            % (quoted(args[3]), quoted(args[2]))
-        )
+        raise unknown_group(args)
     return view
+
+
+def unknown_group(args: list[bytes]) -> CommandError:
+    return CommandError(
+        b"NOGROUP No such consumer group '%s' for key name '%s'"
+        % (quoted(args[3]), quoted(args[2]))
+    )
 
 
 @command("XGROUP", arity=-2)
@@ -598,16 +597,9 @@ def xgroup_create(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(2, flags="RW update"),
 )
-def xgroup_setid(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xgroup_setid() -> None:
     """Set the last id that a group has read. O(1)."""
-    _, read = group_options(args, creating=False)
-    view = stream_of_group(ctx, args)
-    if len(args) not in (5, 7):
-        raise bad_subcommand(args)
-    id = view.last_id if text(args[4]) == b"$" else any_id(args[4])
-    view.set_group(args[3], id, read)
-    ctx.changed(args[2], b"xgroup-setid")
-    reply.ok()
 
 
 @command(

@@ -3,6 +3,8 @@ from typing import Any
 
 FORCE_COMPRESSION: str
 
+ENCODING_NAMES: dict[int, bytes]
+
 class Keyspace:
     """The keyspace of one shard. `database` is a logical number everywhere."""
 
@@ -86,7 +88,6 @@ class Keyspace:
     def set_expire(self, database: int, key: bytes, expire_ms: int) -> None: ...  # -1 persists
     # These also see a key that has expired but has not been deleted yet.
     def encoding(self, database: int, key: bytes) -> bytes | None: ...
-    def encoded_integer(self, database: int, key: bytes) -> bytes | None: ...
     def idle_seconds(self, database: int, key: bytes) -> int | None: ...
     def frequency(self, database: int, key: bytes) -> int | None: ...
     def limit_expansion(self, has_room: Callable[[int], bool]) -> None: ...

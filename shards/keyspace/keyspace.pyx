@@ -42,7 +42,7 @@ cdef enum:
     RANDOM_TRIES_MAX = 10000    # if all keys have a TTL; then it returns an expired one, like Redis
     SCRATCH_KEYS_MAX = 4096     # a longer list of entries is given back
 
-cdef dict ENCODING_NAMES = {
+ENCODING_NAMES = {
     ENCODING_RAW: b"raw", ENCODING_INT: b"int", ENCODING_EMBSTR: b"embstr", ENCODING_BLOB: b"raw",
     ENCODING_HT: b"hashtable", ENCODING_INTSET: b"intset", ENCODING_SKIPLIST: b"skiplist",
     ENCODING_QUICKLIST: b"quicklist", ENCODING_STREAM: b"stream", ENCODING_LISTPACK: b"listpack",
@@ -609,14 +609,6 @@ cdef class Keyspace:
         cdef Key native = self.key(key, database)
         cdef Entry *entry = store_find(self.store, &native)
         return ENCODING_NAMES[<int>entry_plain_encoding(entry)] if entry != NULL else None
-
-    def encoded_integer(self, int database, bytes key) -> bytes | None:
-        """A key's value if its encoding is "int". No access is counted. O(1)"""
-        cdef Key native = self.key(key, database)
-        cdef Entry *entry = store_find(self.store, &native)
-        if entry == NULL or entry_plain_encoding(entry) != ENCODING_INT:
-            return None
-        return self.string_bytes(entry)
 
     def idle_seconds(self, int database, bytes key) -> int | None:
         """Seconds since the key was last touched (OBJECT IDLETIME). O(1)"""
