@@ -24,7 +24,7 @@ RANDOM: Final = random.Random()
 
 class Shape(NamedTuple):
     name: str
-    count: int
+    elements: int
     write: Callable[[int], str]  # the command that adds element n
 
 
@@ -72,7 +72,7 @@ SHAPES: Final = (
 def requests_of(shape: Shape) -> list[tuple[bytes, int]]:
     """Return pipelines and their lengths. The first has only one command."""
     RANDOM.seed(1)
-    first, *rest = (f"{shape.write(n)}\r\n".encode() for n in range(shape.count))
+    first, *rest = (f"{shape.write(n)}\r\n".encode() for n in range(shape.elements))
     pipelines = batched(rest, PIPELINE, strict=False)
     return [(first, 1), *((b"".join(some), len(some)) for some in pipelines)]
 
@@ -97,7 +97,7 @@ def density(variants: Sequence[Variant], shapes: Sequence[Shape]) -> dict[str, A
             try:
                 labels[variant.name] = overview.label(variant.name, server)
                 rows[shape.name][variant.name] = round(
-                    growth_bytes(server, requests) / shape.count, 1
+                    growth_bytes(server, requests) / shape.elements, 1
                 )
             finally:
                 server.stop()

@@ -87,7 +87,7 @@ def as_scanned(run: Run) -> list[bytes]:
     cursor = b"0"
     while cursor != b"0" or not names:
         (reply,) = run.client.run([[b"SSCAN", b"{t}source", cursor, b"COUNT", b"1000"]])
-        head, page = elements(reply) or ()
+        head, page = elements(reply) or []
         cursor = head.split()[1]
         names += strings(page)
     return names
