@@ -109,6 +109,7 @@ from shards.memory.allocation cimport (
     pool_resize,
     pool_zeroed,
 )
+from shards.memory.prefetching cimport keep_call
 from shards.memory.siphash cimport siphash13
 from shards.keyspace.table cimport (
     EntryList,
@@ -135,11 +136,6 @@ from shards.types.scoretree cimport zset_rules_default
 
 
 cdef extern from *:
-    """
-    #define shardis_keep_call() __asm__ volatile("")
-    """
-    # GCC takes a function that only prefetches for pure, and drops the calls to it in this file.
-    void keep_call "shardis_keep_call"() noexcept nogil
     int redundant_sign_bits "__builtin_clrsbll"(int64_t) noexcept nogil
 
 cdef enum:

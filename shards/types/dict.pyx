@@ -21,6 +21,7 @@ from shards.memory.allocation cimport (
     pool_resize,
     pool_zeroed,
 )
+from shards.memory.prefetching cimport prefetch_lines
 from shards.types.edits cimport before_member
 
 cdef enum:
@@ -29,6 +30,7 @@ cdef enum:
     FIRST_SIZE_MIN = 4
     SCRATCH_BYTES = 4096
     COUNT_MAX = 65535
+    BLOCK_LINES = 3             # cache lines of a typical bucket
     GROUP_RECORDS = 64          # the bits of a word
     SKEW_MAX = 3                # with more buckets than so many for each, hashing is faster
 
@@ -760,7 +762,7 @@ cdef uint64_t match_group(Group *group, uint32_t count, const Dict *dict, uint32
         group.by_tag[group.tags[i]] |= <uint64_t>1 << i
     while twin < other.buckets:
         if twin + 2 < other.buckets:
-            dict_prefetch_block(other, twin + 2)
+            prefetch_lines(dict_place(other, <uint32_t>twin + 2)[0], BLOCK_LINES)
         if dict_place(other, <uint32_t>twin)[0] != NULL:
             found |= match_block(group, other, dict_place(other, <uint32_t>twin)[0])
         twin += <uint64_t>bucket_mask(dict, bucket) + 1
@@ -779,7 +781,7 @@ cdef void dict_intersect(const Dict *dict, const Dict *other, void *context,
     memset(group.by_tag, 0, sizeof(group.by_tag))
     for bucket in range(dict.buckets):
         if bucket + 2 < dict.buckets:
-            dict_prefetch_block(dict, bucket + 2)
+            prefetch_lines(dict_place(dict, bucket + 2)[0], BLOCK_LINES)
         block = dict_place(dict, bucket)[0]
         if block == NULL:
             continue

@@ -5,16 +5,16 @@ from libc.string cimport memchr, memcmp
 
 from protocol.native cimport fatal, load32, out_of_memory, prefetch, store32, unlikely
 from shards.memory.allocation cimport Pool, c_free, c_malloc
+from shards.memory.prefetching cimport keep_call, prefetch_lines
 from shards.types.dict cimport (
     REFERENCE_BYTES, Block, Dict, block_records, dict_bucket, dict_check, dict_hash,
-    dict_insert_reference, dict_place, dict_prefetch_block, dict_prefetch_bucket,
-    dict_remove_reference, dict_reserve_references, dict_reserved_reference, dict_scan_bucket,
+    dict_insert_reference, dict_place, dict_remove_reference, dict_reserve_references,
+    dict_reserved_reference, dict_scan_bucket,
 )
 from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, Scored, leaf_member, leaf_tags, name_tag
 
 cdef enum:
     NOWHERE = LEAF_ENTRIES_MAX
-    CACHE_LINE = 64
     BLOCK_LINES = 3             # of a typical bucket
     LEAF_LINES = 16             # of a typical leaf
 
@@ -49,13 +49,9 @@ cdef inline uint8_t *find_reference(const Dict *names, uint64_t hash, uint32_t i
     return reference
 
 
-cdef inline void prefetch_lines(const Dict *names, const void *start,
-                                uint32_t lines) noexcept nogil:
-    """Their cache misses would otherwise follow each other."""
-    cdef uint32_t line
+cdef inline void prefetch_cold(const Dict *names, const void *start, uint32_t lines) noexcept nogil:
     if names.count > CACHED_MEMBERS_MAX:
-        for line in range(lines):
-            prefetch(<const char *>start + line * CACHE_LINE)
+        prefetch_lines(start, lines)
 
 
 cdef inline uint32_t next_tagged(const Leaf *leaf, uint32_t place, uint8_t tag) noexcept nogil:
@@ -76,9 +72,9 @@ cdef void hash_all(const Dict *names, const Leaf *leaf, uint32_t place, uint32_t
     cdef uint32_t i
     for i in range(count):
         hashes[i] = hash_at(names, leaf, place + i)
-        dict_prefetch_bucket(names, hashes[i])
+        prefetch(dict_place(names, dict_bucket(names, hashes[i])))
     for i in range(count):
-        prefetch_lines(names, block_of(names, hashes[i]), BLOCK_LINES)
+        prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
 
 
 cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashes,
@@ -87,9 +83,9 @@ cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashe
     cdef const Block *block
     cdef uint32_t i, at
     for i in range(count):
-        dict_prefetch_bucket(names, hashes[i])
+        prefetch(dict_place(names, dict_bucket(names, hashes[i])))
     for i in range(count):
-        prefetch_lines(names, block_of(names, hashes[i]), BLOCK_LINES)
+        prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
     for i in range(count):
         block, ids[i] = block_of(names, hashes[i]), 0
         for at in range(block.count if block != NULL else 0):
@@ -98,7 +94,7 @@ cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashe
                 prefetch(&leaves[ids[i]])
                 break
     for i in range(count):
-        prefetch_lines(names, leaves[ids[i]], LEAF_LINES if ids[i] else 0)
+        prefetch_cold(names, leaves[ids[i]], LEAF_LINES if ids[i] else 0)
 
 
 cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const char *member, size_t n,
@@ -109,11 +105,11 @@ cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const cha
     cdef size_t length = 0
     cdef Leaf *leaf
     cdef uint32_t i, at
-    prefetch_lines(names, block, BLOCK_LINES)
+    prefetch_cold(names, block, BLOCK_LINES)
     for i in range(block.count if block != NULL else 0):
         if unlikely(reference_at(block, i)[0] == tag):
             leaf = leaves[leaf_id(reference_at(block, i))]
-            prefetch_lines(names, leaf, LEAF_LINES)
+            prefetch_cold(names, leaf, LEAF_LINES)
             at = next_tagged(leaf, 0, tag)
             while at != NOWHERE:
                 other = leaf_member(leaf, at, &length)
@@ -150,6 +146,7 @@ cdef void prefetch_leaves(Leaf **leaves, const Block *block) noexcept nogil:
         prefetch(leaves[leaf_id(reference_at(block, i))])
     for i in range(block.count):
         prefetch(leaf_tags(leaves[leaf_id(reference_at(block, i))]))
+    keep_call()
 
 
 cdef void hash_bucket(const Dict *names, void *leaves, uint32_t bucket,
@@ -202,7 +199,7 @@ cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first, con
     dict_reserve_references(pool, names, hashes, count)
     while leaf != NULL:
         for i in range(leaf.count if count > CACHED_MEMBERS_MAX else 0):
-            dict_prefetch_block(names, hash[i])
+            prefetch_lines(block_of(names, hash[i]), BLOCK_LINES)
         for i in range(leaf.count):
             write_reference(dict_reserved_reference(names, hash[i]), hash[i], leaf.id)
         hash += leaf.count

@@ -7,10 +7,11 @@ Leaves are level 0, and the pages above them level 1.
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memmove
 
-from protocol.native cimport DEBUG, compare_bytes, fatal, prefetch, unlikely
+from protocol.native cimport DEBUG, compare_bytes, fatal, unlikely
 from shards.memory.allocation cimport (
     Pool, before_node, malloc_usable_size, pool_alloc, pool_free, pool_resize,
 )
+from shards.memory.prefetching cimport prefetch_lines
 from shards.types.dict cimport (
     DICT_REFERENCES, DictRules, dict_copy, dict_free, dict_new, dict_relocate, dict_rules_default,
 )
@@ -28,7 +29,6 @@ cdef enum:
     ROOT_CAPACITY_MIN = 4
     IDS_MIN = 3
     IDS_PER_LEAF_MAX = 16       # beyond that, the leaves are renumbered
-    CACHE_LINE = 64
     PREFETCHED_LINES = 9        # the scores of a page, or half of a typical leaf
     RELOCATED_AT_ONCE = 16      # leaves, and as many buckets
 
@@ -242,11 +242,8 @@ cdef inline uint32_t place_after(const Zset *zset, const Page *page, const Leaf 
     return low
 
 
-cdef inline void prefetch_lines(const void *start) noexcept nogil:
-    """A bisection would otherwise wait for one line after another."""
-    cdef uint32_t i
-    for i in range(PREFETCHED_LINES):
-        prefetch(<const char *>start + i * CACHE_LINE)
+cdef inline void prefetch_node(const void *start) noexcept nogil:
+    prefetch_lines(start, PREFETCHED_LINES)
 
 
 cdef inline Page *descend(Path *path, Page *page, uint32_t level, uint32_t place) noexcept nogil:
@@ -270,7 +267,7 @@ cdef void find_leaf(const Zset *zset, const Key *key, uint32_t id, Path *path) n
             place = place_after(zset, page, NULL, 1, key) - 1
         page = descend(path, page, level, place)
         level -= 1
-        prefetch_lines(<void *>page if level else <void *>zset.leaves[path.leaf])
+        prefetch_node(<void *>page if level else <void *>zset.leaves[path.leaf])
 
 
 cdef void find_place(const Zset *zset, const Key *key, Path *path) noexcept nogil:
@@ -311,7 +308,7 @@ cdef void find_rank(const Zset *zset, uint64_t rank, Path *path) noexcept nogil:
         page = descend(path, page, level, place)
         level -= 1
     path.places[0] = <uint32_t>rank
-    prefetch_lines(zset.leaves[path.leaf])
+    prefetch_node(zset.leaves[path.leaf])
 
 
 cdef inline uint64_t rank_of(const Zset *zset, const Path *path) noexcept nogil:
@@ -378,7 +375,7 @@ cdef void find_end(const Zset *zset, const ZsetRange *range, bint end, Path *pat
     while level:
         page = descend(path, page, level, place_of_end(zset, page, NULL, 1, range, end) - 1)
         level -= 1
-        prefetch_lines(<void *>page if level else <void *>zset.leaves[path.leaf])
+        prefetch_node(<void *>page if level else <void *>zset.leaves[path.leaf])
     path.places[0] = place_of_end(zset, NULL, zset.leaves[path.leaf], 0, range, end)
 
 
