@@ -83,9 +83,10 @@ cdef enum:
     LONG_READS_MAX = 2                  # open at once
     FOLLOWER_BYTES_MAX = 16 << 10
     CACHE_LINE = 64
-    # A read may exceed PART_BYTES_MAX so many times. It is large because it has many keys, and the
-    # others wait far longer for those lookups than for its bytes, whichever path it takes.
+    # A read of many short keys may exceed PART_BYTES_MAX so many times: the others wait far longer
+    # for its lookups than for its bytes, whichever path it takes.
     READ_PART_FACTOR = 32
+    SHORT_KEY_BYTES = 256
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
 cdef Knob OPEN_MAX = knob("open-transactions", 1024, lowest=2)
@@ -380,7 +381,8 @@ cdef class Coordination(MergedRequest):
         for participant in self.participants[:self.count]:
             if unlikely(self.batches.hold_back(session, participant.shard)):
                 return WAIT
-        if unlikely(observed(largest > part_limit(coordinator, self.writes), PART_BYTES_MAX)):
+        cdef size_t keys_read = 0 if self.writes else self.item_count
+        if unlikely(observed(largest > part_limit(coordinator, keys_read), PART_BYTES_MAX)):
             return HOLD
         cdef bint locks = watches or self.needs_locks() or (self.is_planned and self.has_time())
         cdef bint commits = self.writes and self.count > 1
@@ -1034,8 +1036,9 @@ cdef int begin_stream_read(Coordinator coordinator, Session session, const Comma
     return transaction.start(session, raw, length, length)
 
 
-cdef inline size_t part_limit(Coordinator coordinator, bint writes) noexcept:
-    return <size_t>coordinator.part_bytes_max * (1 if writes else <size_t>READ_PART_FACTOR)
+cdef inline size_t part_limit(Coordinator coordinator, size_t keys_read) noexcept:
+    cdef size_t usual = <size_t>coordinator.part_bytes_max
+    return max(usual, min(keys_read * SHORT_KEY_BYTES, usual * READ_PART_FACTOR))
 
 
 @cython.final
@@ -1125,8 +1128,8 @@ cdef class Coordinator(Labeler):
             or (self.orders_events and spec.flags & FLAG_WRITE
                 and not (<const char *>self.eventless)[spec.id]
                 and is_observed(self.batches, OBSERVES_COMMANDS))
-            or self.batches.scan.length > (
-                part_limit(self, spec.flags & FLAG_WRITE != 0) * self.batches.shard_count)
+            or self.batches.scan.length > self.batches.shard_count * part_limit(
+                self, 0 if spec.flags & FLAG_WRITE else arguments)
             or (spec.flags & FLAG_LINKED and needs_links(spec, raw))
             or (policy == POLICY_SUMMARY and not may_summarize(self, session, arguments))
         ):

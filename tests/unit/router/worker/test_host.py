@@ -287,6 +287,18 @@ def test_keys_with_too_long_names_are_locked_by_whole_shards(
     assert words(request.raw) == [[b"SHARDIS.LOCK", b"wait", mode]]
 
 
+@pytest.mark.parametrize(
+    ("name", "keys", "first"),
+    [("EXISTS", 100, b"EXISTS"), ("EXISTS", 5000, b"SHARDIS.LOCK"), ("DEL", 100, b"SHARDIS.LOCK")],
+)
+def test_a_read_of_many_short_keys_may_exceed_the_limit_of_a_subtransaction(
+    host: PlayedHost, name: str, keys: int, first: bytes
+) -> None:
+    host.coordinator.part_bytes_max = 200
+    client_of(host, [name, *[host.key(0), host.key(1)] * keys])
+    assert words(host.runs(1)[0].raw)[0][0] == first
+
+
 def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -> None:
     client = client_of(host, ["RENAMENX", host.key(0), host.key(1)], ["PING"])
     hop(host, 1, CLOCK, b":0\r\n")
