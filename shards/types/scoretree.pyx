@@ -29,7 +29,8 @@ cdef enum:
     ROOT_CAPACITY_MIN = 4
     IDS_MIN = 3
     IDS_PER_LEAF_MAX = 16       # beyond that, the leaves are renumbered
-    PREFETCHED_LINES = 9        # the scores of a page, or half of a typical leaf
+    PAGE_LINES = 16             # the cache lines of a page, without its children
+    LEAF_HEAD_LINES = 9         # half of a typical leaf
     RELOCATED_AT_ONCE = 16      # leaves, and as many buckets
 
 cdef enum Edge:                 # where the entry that has filled a leaf was inserted
@@ -242,8 +243,12 @@ cdef inline uint32_t place_after(const Zset *zset, const Page *page, const Leaf 
     return low
 
 
-cdef inline void prefetch_node(const void *start) noexcept nogil:
-    prefetch_lines(start, PREFETCHED_LINES)
+cdef inline void prefetch_child(const Zset *zset, const Page *page, uint32_t leaf) noexcept nogil:
+    """Fetch a page or, if that is NULL, a leaf. A search would wait for one line after another."""
+    if page != NULL:
+        prefetch_lines(page, PAGE_LINES)
+    else:
+        prefetch_lines(zset.leaves[leaf], LEAF_HEAD_LINES)
 
 
 cdef inline Page *descend(Path *path, Page *page, uint32_t level, uint32_t place) noexcept nogil:
@@ -267,7 +272,7 @@ cdef void find_leaf(const Zset *zset, const Key *key, uint32_t id, Path *path) n
             place = place_after(zset, page, NULL, 1, key) - 1
         page = descend(path, page, level, place)
         level -= 1
-        prefetch_node(<void *>page if level else <void *>zset.leaves[path.leaf])
+        prefetch_child(zset, page, path.leaf)
 
 
 cdef void find_place(const Zset *zset, const Key *key, Path *path) noexcept nogil:
@@ -308,7 +313,7 @@ cdef void find_rank(const Zset *zset, uint64_t rank, Path *path) noexcept nogil:
         page = descend(path, page, level, place)
         level -= 1
     path.places[0] = <uint32_t>rank
-    prefetch_node(zset.leaves[path.leaf])
+    prefetch_child(zset, NULL, path.leaf)
 
 
 cdef inline uint64_t rank_of(const Zset *zset, const Path *path) noexcept nogil:
@@ -375,7 +380,7 @@ cdef void find_end(const Zset *zset, const ZsetRange *range, bint end, Path *pat
     while level:
         page = descend(path, page, level, place_of_end(zset, page, NULL, 1, range, end) - 1)
         level -= 1
-        prefetch_node(<void *>page if level else <void *>zset.leaves[path.leaf])
+        prefetch_child(zset, page, path.leaf)
     path.places[0] = place_of_end(zset, NULL, zset.leaves[path.leaf], 0, range, end)
 
 
