@@ -199,7 +199,7 @@ def startup(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
         return {
             "idle_cpu_percent": 100 * used / options.idle_seconds,
             "pss_bytes": process.pss_bytes(server.roots),
-            "anonymous_bytes": process.own_anonymous_bytes(server.roots),
+            "anonymous_bytes": process.private_bytes(server.roots),
             "processes": sum(len(process.tree(root)) for root in server.roots),
         }
 

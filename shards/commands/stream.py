@@ -52,11 +52,6 @@ DELETE = Keys(1, flags="RW delete")
 # IDs
 
 
-def any_id(argument: bytes) -> StreamId:
-    """Parse an ID, or - and + for the lowest and highest. Raises CommandError."""
-    return strict_id(argument) if argument.startswith(b"(") else interval_start(argument)
-
-
 def text(argument: bytes) -> bytes:
     """Truncate an argument at its first NUL, as a C string would be."""
     return argument.partition(b"\0")[0]
@@ -141,52 +136,9 @@ def xackdel() -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def xsetid(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xsetid() -> None:
     """Set a stream's last ID, and optionally its entries-added and max-deleted ID. O(1)."""
-    id = strict_id(args[2])
-    added: int | None = None
-    max_deleted = LOWEST
-    index = 3
-    while index < len(args):
-        option = word(args[index])
-        if index + 1 == len(args):
-            raise CommandError(SYNTAX)
-        if option == b"ENTRIESADDED":
-            added = int64(args[index + 1])
-            if added < 0:
-                raise CommandError(b"ERR entries_added must be positive")
-        elif option == b"MAXDELETEDID":
-            max_deleted = strict_id(args[index + 1])
-            if id < max_deleted:
-                raise CommandError(
-                    b"ERR The ID specified in XSETID is smaller than the provided "
-                    b"max_deleted_entry_id"
-                )
-        else:
-            raise CommandError(SYNTAX)
-        index += 2
-
-    view = StreamView.open(ctx, args[1], write=True)
-    if view is None:
-        raise CommandError(NO_SUCH_KEY)
-    if id < view.max_deleted_id:
-        raise CommandError(
-            b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
-        )
-    if view.length:
-        top = view.top()
-        if top is not None and id < top:
-            raise CommandError(
-                b"ERR The ID specified in XSETID is smaller than the target stream top item"
-            )
-        if added is not None and view.length > added:
-            raise CommandError(
-                b"ERR The entries_added specified in XSETID is smaller than the target stream "
-                b"length"
-            )
-    view.set_ids(id, added, None if max_deleted == LOWEST else max_deleted)
-    ctx.changed(args[1], b"xsetid")
-    reply.ok()
 
 
 # Reading
@@ -583,11 +535,15 @@ def stream_of_group(ctx: Context, args: list[bytes], *, must_exist: bool = True)
     if view is None:
         raise CommandError(NO_KEY_FOR_GROUP)
     if must_exist and not view.has_group(args[3]):
-        raise CommandError(
-            b"NOGROUP No such consumer group '%s' for key name '%s'"
-            % (quoted(args[3]), quoted(args[2]))
-        )
+        raise unknown_group(args)
     return view
+
+
+def unknown_group(args: list[bytes]) -> CommandError:
+    return CommandError(
+        b"NOGROUP No such consumer group '%s' for key name '%s'"
+        % (quoted(args[3]), quoted(args[2]))
+    )
 
 
 @command("XGROUP", arity=-2)
@@ -641,16 +597,9 @@ def xgroup_create(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(2, flags="RW update"),
 )
-def xgroup_setid(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def xgroup_setid() -> None:
     """Set the last id that a group has read. O(1)."""
-    _, read = group_options(args, creating=False)
-    view = stream_of_group(ctx, args)
-    if len(args) not in (5, 7):
-        raise bad_subcommand(args)
-    id = view.last_id if text(args[4]) == b"$" else any_id(args[4])
-    view.set_group(args[3], id, read)
-    ctx.changed(args[2], b"xgroup-setid")
-    reply.ok()
 
 
 @command(

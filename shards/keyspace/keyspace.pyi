@@ -3,6 +3,8 @@ from typing import Any
 
 FORCE_COMPRESSION: str
 
+ENCODING_NAMES: dict[int, bytes]
+
 class Keyspace:
     """The keyspace of one shard. `database` is a logical number everywhere."""
 

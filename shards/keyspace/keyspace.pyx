@@ -42,7 +42,7 @@ cdef enum:
     RANDOM_TRIES_MAX = 10000    # if all keys have a TTL; then it returns an expired one, like Redis
     SCRATCH_KEYS_MAX = 4096     # a longer list of entries is given back
 
-cdef dict ENCODING_NAMES = {
+ENCODING_NAMES = {
     ENCODING_RAW: b"raw", ENCODING_INT: b"int", ENCODING_EMBSTR: b"embstr", ENCODING_BLOB: b"raw",
     ENCODING_HT: b"hashtable", ENCODING_INTSET: b"intset", ENCODING_SKIPLIST: b"skiplist",
     ENCODING_QUICKLIST: b"quicklist", ENCODING_STREAM: b"stream", ENCODING_LISTPACK: b"listpack",

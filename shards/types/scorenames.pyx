@@ -5,17 +5,18 @@ from libc.string cimport memchr, memcmp
 
 from protocol.native cimport fatal, load32, out_of_memory, prefetch, store32, unlikely
 from shards.memory.allocation cimport Pool, c_free, c_malloc
+from shards.memory.prefetching cimport keep_call, prefetch_lines
 from shards.types.dict cimport (
     REFERENCE_BYTES, Block, Dict, block_records, dict_bucket, dict_check, dict_hash,
-    dict_insert_reference, dict_place, dict_prefetch_block, dict_prefetch_bucket,
-    dict_remove_reference, dict_reserve_references, dict_scan_bucket,
+    dict_insert_reference, dict_place, dict_remove_reference, dict_reserve_references,
+    dict_reserved_reference, dict_scan_bucket,
 )
-from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, leaf_member, leaf_tags
+from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, Scored, leaf_member, leaf_tags, name_tag
 
 cdef enum:
     NOWHERE = LEAF_ENTRIES_MAX
-    CACHE_LINE = 64
-    HEAD_LINES = 7              # of a leaf: usually all but its members
+    BLOCK_LINES = 3             # of a typical bucket
+    LEAF_LINES = 16             # of a typical leaf
 
 
 # A reference is the tag, followed by the leaf's ID.
@@ -26,6 +27,11 @@ cdef inline uint8_t *reference_at(const Block *block, uint32_t i) noexcept nogil
 
 cdef inline uint32_t leaf_id(const uint8_t *reference) noexcept nogil:
     return load32(reference + 1)
+
+
+cdef inline void write_reference(uint8_t *reference, uint64_t hash, uint32_t id) noexcept nogil:
+    reference[0] = name_tag(hash)
+    store32(reference + 1, id)
 
 
 cdef inline Block *block_of(const Dict *names, uint64_t hash) noexcept nogil:
@@ -43,10 +49,9 @@ cdef inline uint8_t *find_reference(const Dict *names, uint64_t hash, uint32_t i
     return reference
 
 
-cdef inline void prefetch_head(const Leaf *leaf) noexcept nogil:
-    cdef uint32_t line
-    for line in range(HEAD_LINES):
-        prefetch(<const char *>leaf + line * CACHE_LINE)
+cdef inline void prefetch_cold(const Dict *names, const void *start, uint32_t lines) noexcept nogil:
+    if names.count > CACHED_MEMBERS_MAX:
+        prefetch_lines(start, lines)
 
 
 cdef inline uint32_t next_tagged(const Leaf *leaf, uint32_t place, uint8_t tag) noexcept nogil:
@@ -67,9 +72,29 @@ cdef void hash_all(const Dict *names, const Leaf *leaf, uint32_t place, uint32_t
     cdef uint32_t i
     for i in range(count):
         hashes[i] = hash_at(names, leaf, place + i)
-        dict_prefetch_bucket(names, hashes[i])
+        prefetch(dict_place(names, dict_bucket(names, hashes[i])))
     for i in range(count):
-        dict_prefetch_block(names, hashes[i])
+        prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
+
+
+cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashes,
+                         uint32_t count) noexcept nogil:
+    cdef uint32_t ids[PREFETCHED_MEMBERS_MAX]
+    cdef const Block *block
+    cdef uint32_t i, at
+    for i in range(count):
+        prefetch(dict_place(names, dict_bucket(names, hashes[i])))
+    for i in range(count):
+        prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
+    for i in range(count):
+        block, ids[i] = block_of(names, hashes[i]), 0
+        for at in range(block.count if block != NULL else 0):
+            if reference_at(block, at)[0] == name_tag(hashes[i]):
+                ids[i] = leaf_id(reference_at(block, at))
+                prefetch(&leaves[ids[i]])
+                break
+    for i in range(count):
+        prefetch_cold(names, leaves[ids[i]], LEAF_LINES if ids[i] else 0)
 
 
 cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const char *member, size_t n,
@@ -80,10 +105,11 @@ cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const cha
     cdef size_t length = 0
     cdef Leaf *leaf
     cdef uint32_t i, at
+    prefetch_cold(names, block, BLOCK_LINES)
     for i in range(block.count if block != NULL else 0):
         if unlikely(reference_at(block, i)[0] == tag):
             leaf = leaves[leaf_id(reference_at(block, i))]
-            prefetch_head(leaf)
+            prefetch_cold(names, leaf, LEAF_LINES)
             at = next_tagged(leaf, 0, tag)
             while at != NOWHERE:
                 other = leaf_member(leaf, at, &length)
@@ -99,18 +125,18 @@ cdef uint32_t resolve(const Dict *names, const Leaf *leaf, uint32_t bucket,
     """The place in `leaf` of the member that a bucket's reference number `i` stands for."""
     cdef const Block *block = dict_place(names, bucket)[0]
     cdef uint8_t tag = reference_at(block, i)[0]
-    cdef uint32_t other, twins = 0, place = next_tagged(leaf, 0, tag)
-    if place == NOWHERE or next_tagged(leaf, place + 1, tag) == NOWHERE:
+    cdef uint32_t other, following, twins = 0, place = next_tagged(leaf, 0, tag)
+    if place == NOWHERE or (following := next_tagged(leaf, place + 1, tag)) == NOWHERE:
         return place
     for other in range(i):
-        twins += (leaf_id(reference_at(block, other)) == leaf.id
-                  and reference_at(block, other)[0] == tag)
-    while place != NOWHERE:
+        twins += ((leaf_id(reference_at(block, other)) == leaf.id)
+                  & (reference_at(block, other)[0] == tag))
+    while following != NOWHERE:     # the last candidate needs no hash
         if dict_bucket(names, hash_at(names, leaf, place)) == bucket:
             if twins == 0:
                 break
             twins -= 1
-        place = next_tagged(leaf, place + 1, tag)
+        place, following = following, next_tagged(leaf, following + 1, tag)
     return place
 
 
@@ -120,6 +146,7 @@ cdef void prefetch_leaves(Leaf **leaves, const Block *block) noexcept nogil:
         prefetch(leaves[leaf_id(reference_at(block, i))])
     for i in range(block.count):
         prefetch(leaf_tags(leaves[leaf_id(reference_at(block, i))]))
+    keep_call()
 
 
 cdef void hash_bucket(const Dict *names, void *leaves, uint32_t bucket,
@@ -141,32 +168,40 @@ cdef void hash_bucket(const Dict *names, void *leaves, uint32_t bucket,
 cdef void names_add(Pool *pool, Dict *names, Leaf **leaves, uint64_t hash,
                     uint32_t id) noexcept nogil:
     cdef uint8_t reference[REFERENCE_BYTES]
-    reference[0] = name_tag(hash)
-    store32(reference + 1, id)
+    write_reference(reference, hash, id)
     dict_insert_reference(pool, names, hash, reference, hash_bucket, leaves)
 
 
-cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first,
+cdef void hash_leaves(const Dict *names, Leaf **leaves, Leaf *leaf,
+                      uint64_t *hashes) noexcept nogil:
+    cdef uint32_t place
+    while leaf != NULL:
+        for place in range(leaf.count):
+            hashes[place] = hash_at(names, leaf, place)
+            leaf_tags(leaf)[place] = name_tag(hashes[place])
+        hashes += leaf.count
+        leaf = leaves[leaf.next]
+
+
+cdef void names_add_all(Pool *pool, Dict *names, Leaf **leaves, Leaf *first, const Scored *members,
                         size_t count) noexcept nogil:
     cdef uint64_t *hashes = <uint64_t *>c_malloc((count + 1) * sizeof(uint64_t))
     cdef uint64_t *hash = hashes
     cdef Leaf *leaf = first
-    cdef uint32_t place
+    cdef size_t i
     if hashes == NULL:
         out_of_memory(count * sizeof(uint64_t))
-    while leaf != NULL:
-        for place in range(leaf.count):
-            hash[place] = hash_at(names, leaf, place)
-            leaf_tags(leaf)[place] = name_tag(hash[place])
-        hash += leaf.count
-        leaf = leaves[leaf.next]
+    if members == NULL:
+        hash_leaves(names, leaves, first, hashes)
+    else:
+        for i in range(count):
+            hashes[i] = members[i].hash
     dict_reserve_references(pool, names, hashes, count)
-    leaf, hash = first, hashes
     while leaf != NULL:
-        for place in range(leaf.count):
-            dict_prefetch_block(names, hash[place])
-        for place in range(leaf.count):
-            names_add(pool, names, leaves, hash[place], leaf.id)
+        for i in range(leaf.count if count > CACHED_MEMBERS_MAX else 0):
+            prefetch_lines(block_of(names, hash[i]), BLOCK_LINES)
+        for i in range(leaf.count):
+            write_reference(dict_reserved_reference(names, hash[i]), hash[i], leaf.id)
         hash += leaf.count
         leaf = leaves[leaf.next]
     c_free(hashes)
@@ -209,7 +244,8 @@ cdef uint64_t names_scan(const Dict *names, Leaf **leaves, uint64_t cursor, Name
     cdef const Block *block = dict_place(names, bucket)[0]
     cdef const Leaf *leaf
     if block != NULL:
-        prefetch_leaves(leaves, block)
+        if names.count > CACHED_MEMBERS_MAX:
+            prefetch_leaves(leaves, block)
         for i in range(block.count):
             leaf = leaves[leaf_id(reference_at(block, i))]
             visit(context, leaf, resolve(names, leaf, bucket, i))

@@ -7,30 +7,30 @@ Leaves are level 0, and the pages above them level 1.
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memmove
 
-from protocol.native cimport DEBUG, compare_bytes, fatal, prefetch, unlikely
+from protocol.native cimport DEBUG, compare_bytes, fatal, unlikely
 from shards.memory.allocation cimport (
     Pool, before_node, malloc_usable_size, pool_alloc, pool_free, pool_resize,
 )
+from shards.memory.prefetching cimport prefetch_lines
 from shards.types.dict cimport (
     DICT_REFERENCES, DictRules, dict_copy, dict_free, dict_new, dict_relocate, dict_rules_default,
 )
 from shards.types.edits cimport EDIT_RANKS, before_member, before_range
 from shards.types.scoreleaf cimport (
-    LEAF_BYTES, Leaf, Record, leaf_check, leaf_copy, leaf_empty, leaf_free_far, leaf_insert,
-    leaf_joined, leaf_member, leaf_part, leaf_relocate, leaf_remove, leaf_score, record_new,
-    record_take, stored_member,
+    LEAF_BYTES, Leaf, Record, Scored, leaf_check, leaf_copy, leaf_empty, leaf_free_far, leaf_insert,
+    leaf_joined, leaf_member, leaf_of, leaf_part, leaf_relocate, leaf_remove, leaf_score, name_tag,
+    record_new, record_take, stored_member,
 )
 from shards.types.scorenames cimport (
-    name_tag, names_add, names_add_all, names_check, names_move, names_move_all, names_remove,
-    names_renumber,
+    names_add, names_add_all, names_check, names_move, names_move_all, names_remove, names_renumber,
 )
 
 cdef enum:
     ROOT_CAPACITY_MIN = 4
     IDS_MIN = 3
     IDS_PER_LEAF_MAX = 16       # beyond that, the leaves are renumbered
-    CACHE_LINE = 64
-    PREFETCHED_LINES = 9        # the scores of a page, or half of a typical leaf
+    PAGE_LINES = 16             # the cache lines of a page, without its children
+    LEAF_HEAD_LINES = 9         # half of a typical leaf
     RELOCATED_AT_ONCE = 16      # leaves, and as many buckets
 
 cdef enum Edge:                 # where the entry that has filled a leaf was inserted
@@ -243,11 +243,12 @@ cdef inline uint32_t place_after(const Zset *zset, const Page *page, const Leaf 
     return low
 
 
-cdef inline void prefetch_lines(const void *start) noexcept nogil:
-    """A bisection would otherwise wait for one line after another."""
-    cdef uint32_t i
-    for i in range(PREFETCHED_LINES):
-        prefetch(<const char *>start + i * CACHE_LINE)
+cdef inline void prefetch_child(const Zset *zset, const Page *page, uint32_t leaf) noexcept nogil:
+    """Fetch a page or, if that is NULL, a leaf. A search would wait for one line after another."""
+    if page != NULL:
+        prefetch_lines(page, PAGE_LINES)
+    else:
+        prefetch_lines(zset.leaves[leaf], LEAF_HEAD_LINES)
 
 
 cdef inline Page *descend(Path *path, Page *page, uint32_t level, uint32_t place) noexcept nogil:
@@ -271,7 +272,7 @@ cdef void find_leaf(const Zset *zset, const Key *key, uint32_t id, Path *path) n
             place = place_after(zset, page, NULL, 1, key) - 1
         page = descend(path, page, level, place)
         level -= 1
-        prefetch_lines(<void *>page if level else <void *>zset.leaves[path.leaf])
+        prefetch_child(zset, page, path.leaf)
 
 
 cdef void find_place(const Zset *zset, const Key *key, Path *path) noexcept nogil:
@@ -312,7 +313,7 @@ cdef void find_rank(const Zset *zset, uint64_t rank, Path *path) noexcept nogil:
         page = descend(path, page, level, place)
         level -= 1
     path.places[0] = <uint32_t>rank
-    prefetch_lines(zset.leaves[path.leaf])
+    prefetch_child(zset, NULL, path.leaf)
 
 
 cdef inline uint64_t rank_of(const Zset *zset, const Path *path) noexcept nogil:
@@ -379,7 +380,7 @@ cdef void find_end(const Zset *zset, const ZsetRange *range, bint end, Path *pat
     while level:
         page = descend(path, page, level, place_of_end(zset, page, NULL, 1, range, end) - 1)
         level -= 1
-        prefetch_lines(<void *>page if level else <void *>zset.leaves[path.leaf])
+        prefetch_child(zset, page, path.leaf)
     path.places[0] = place_of_end(zset, NULL, zset.leaves[path.leaf], 0, range, end)
 
 
@@ -547,7 +548,39 @@ cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil:
     cdef size_t count = members_before(zset.root, zset.root.count) if zset.height else last.count
     zset.leaves[zset.last] = leaf_part(pool, last, 0, last.count)
     pool_free(pool, last)
-    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], count)
+    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], NULL, count)
+    zset.bytes += pool.bytes - before
+
+
+cdef void append_leaf(Pool *pool, Zset *zset, Leaf *leaf) noexcept nogil:
+    """Put a new leaf after the last one, or in its place if the set is empty."""
+    cdef Leaf *last = zset.leaves[zset.last]
+    cdef Path path
+    if last.count == 0:
+        leaf.id = last.id
+        zset.leaves[leaf.id] = leaf
+        pool_free(pool, last)
+        return
+    find_outer_leaf(zset, True, &path)
+    leaf.id = take_id(pool, zset)
+    zset.leaves[leaf.id] = leaf
+    link(zset, last.id, leaf.id)
+    link(zset, leaf.id, 0)
+    add_to_counts(zset, &path, leaf.count)
+    add_sibling(pool, zset, &path, entry_of_leaf(last), entry_of_leaf(leaf), AFTER_ALL)
+
+
+cdef void zset_fill(Pool *pool, Zset *zset, const Scored *members, size_t count) noexcept nogil:
+    cdef uint64_t before = pool.bytes
+    cdef size_t done = 0
+    cdef Leaf *leaf
+    if unlikely(count > <uint32_t>-1):
+        fatal("a sorted set has too many members")
+    while done < count:
+        leaf = leaf_of(pool, members + done, <uint32_t>min(count - done, <size_t>zset.capacity))
+        append_leaf(pool, zset, leaf)
+        done += leaf.count
+    names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], members, count)
     zset.bytes += pool.bytes - before
 
 
