@@ -122,6 +122,7 @@ class Catalog:
             for category in CATEGORIES
             if "SENTINEL" not in table or category not in MODULE_CATEGORIES
         }
+        self.category_bits = {name: self.bits_of(self.covered(name)) for name in self.categories}
 
     def find(self, name: str) -> Entry | None:
         """Look up a command by name, ignoring case."""

@@ -115,13 +115,13 @@ class Selector:
                 category = word[2:].decode("latin-1").lower()
                 if category not in catalog.categories:
                     raise RuleError(UNKNOWN)
-                self._permit(catalog.covered(category), sign == b"+", catalog)
+                self._permit(catalog.category_bits[category], sign == b"+", catalog)
                 self._note(word[1:], sign)
             case b"+":
                 self._allow(word[1:], catalog)
             case b"-":
                 entry = _entry(word[1:], catalog)
-                self._permit({entry.name, *entry.subcommands}, False, catalog)
+                self._permit(catalog.bits_of([entry.name, *entry.subcommands]), False, catalog)
                 self._note(entry.name.encode(), b"-")
             case _:
                 raise RuleError(SYNTAX)
@@ -148,7 +148,7 @@ class Selector:
     def _allow(self, name: bytes, catalog: Catalog) -> None:
         if b"|" not in name:
             entry = _entry(name, catalog)
-            self._permit({entry.name, *entry.subcommands}, True, catalog)
+            self._permit(catalog.bits_of([entry.name, *entry.subcommands]), True, catalog)
             self._note(entry.name.encode(), b"+")
             return
         container, _, argument = name.rpartition(b"|")
@@ -158,19 +158,16 @@ class Selector:
         if not argument:
             raise RuleError(SYNTAX)
         if entry.subcommands:
-            self._permit({_entry(name, catalog).name}, True, catalog)
+            self._permit(_entry(name, catalog).bit, True, catalog)
         else:
             known = self.firsts.setdefault(entry.name, [])
             if argument.lower() not in [one.lower() for one in known]:
                 known.append(argument)
         self._note(name, b"+")
 
-    def _permit(self, names: set[str], allowed: bool, catalog: Catalog) -> None:
-        if allowed:
-            self.commands |= catalog.bits_of(names)
-        else:
-            self.commands &= ~catalog.bits_of(names)
-        for name in names & self.firsts.keys():
+    def _permit(self, bits: int, allowed: bool, catalog: Catalog) -> None:
+        self.commands = self.commands | bits if allowed else self.commands & ~bits
+        for name in [name for name in self.firsts if catalog.entries[name].bit & bits]:
             del self.firsts[name]
 
     def _note(self, rule: bytes, sign: bytes) -> None:
