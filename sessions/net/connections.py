@@ -31,6 +31,9 @@ AMPLE_BYTES: Final = 256 << 20
 """With more room before a shortage, sockets take as much unsent output as the kernel allows."""
 RECEIVE_BUFFERS_PER_LIMIT: Final = 4096
 """Linux would enlarge a busy socket's receive buffer to megabytes, and charge the container."""
+FULL_BUFFERS_MAX: Final = 256
+"""More clients get smaller buffers, so that all of them together still fit."""
+RECEIVE_BYTES_MIN: Final = 16 << 10
 LARGE_LIMIT_BYTES: Final = 2 << 30
 """From this memory limit on, the room beside the keys holds a crowd's enlarged buffers."""
 SWEEP_SECONDS_MIN: Final = 0.05
@@ -42,11 +45,13 @@ CLIENT_LIMIT_MIN: Final = 128 << 10
 """The floor for maxmemory-clients. Below it, every client would be evicted."""
 
 
-def receive_buffer_bytes() -> int:
-    """Return the size of a client's receive buffer under the memory limit. 0 means autotuning."""
+def receive_buffer_bytes(clients: int) -> int:
+    """Return the size of each client's receive buffer under the memory limit. 0: autotuning."""
     limit = PRESSURE.limit_bytes
-    is_bounded = PRESSURE.is_enforced and limit < min(LARGE_LIMIT_BYTES, installed_bytes())
-    return limit // RECEIVE_BUFFERS_PER_LIMIT if is_bounded else 0
+    if not (PRESSURE.is_enforced and 0 < limit < min(LARGE_LIMIT_BYTES, installed_bytes())):
+        return 0
+    halvings = (max(clients - 1, 0) // FULL_BUFFERS_MAX).bit_length()
+    return max(limit // RECEIVE_BUFFERS_PER_LIMIT >> halvings, RECEIVE_BYTES_MIN)
 
 
 class Connections:
@@ -82,7 +87,7 @@ class Connections:
     def listen(self, listeners: Sequence[Listener]) -> None:
         """Replace the listening sockets."""
         given_up, self.listeners = self.listeners, listeners
-        if size := receive_buffer_bytes():
+        if size := self._receive_bytes():
             self.reactor.set_receive_buffers(size, listeners)
         takers: dict[socket.socket, Take] = {
             listener: self.takers.get(listener.kind) for listener in listeners
@@ -169,8 +174,11 @@ class Connections:
         is_limited = PRESSURE.is_enforced and PRESSURE.room_until(Level.GIVE_BACK) < ample
         budget = max(self._share_of_room(Level.GIVE_BACK), PRESSURE.unit_bytes // 4)
         self.reactor.set_send_budget(budget if is_limited else 0)
-        if (size := receive_buffer_bytes()) != self.reactor.receive_bytes:
+        if (size := self._receive_bytes()) != self.reactor.receive_bytes:
             self.reactor.set_receive_buffers(size, self.listeners)
+
+    def _receive_bytes(self) -> int:
+        return receive_buffer_bytes(sum(self.admission.connections.values()) * self.memory.readers)
 
     def flush_before_exit(self) -> None:
         """Hand the clients' remaining output to the kernel, which delivers it after the exit."""

@@ -14,6 +14,7 @@ from tests.support.rig import Rig
 
 KIB, MIB = 1 << 10, 1 << 20
 SO_BUF_LOCK = 72
+ALONE = Mock(connections={"tcp": 1})  # an Admission
 SO_MEMINFO, NOTSENT_LOWAT = 55, 25
 UNBUDGETED_BYTES = 128 * KIB  # what any socket accepts, with its last segment
 
@@ -124,7 +125,7 @@ def test_sockets_are_limited_only_near_a_shortage(stack, monkeypatch):
     rig, pressure = Rig(), Mock(is_enforced=True, unit_bytes=8 * MIB, limit_bytes=0)
     monkeypatch.setattr(connections, "PRESSURE", pressure)
     monkeypatch.setattr(connections, "SWEEP_SECONDS_MIN", 0)
-    owner = connections.Connections(rig.dispatcher, rig.reactor, Mock(), {}, Mock(), rig.tick)
+    owner = connections.Connections(rig.dispatcher, rig.reactor, ALONE, {}, Mock(), rig.tick)
     reader = Reader(rig, stack)
     for room_mb, budget_mb in (256, 0), (255, 127.5), (-5, 2), (319, 159.5), (320, 0), (256, 0):
         pressure.room_until.return_value = room_mb * MIB
@@ -150,7 +151,7 @@ def test_receive_buffers_follow_the_memory_limit(stack, monkeypatch):
     pressure.room_until.return_value = 1000 * MIB
     monkeypatch.setattr(connections, "PRESSURE", pressure)
     monkeypatch.setattr(connections, "SWEEP_SECONDS_MIN", 0)
-    owner = connections.Connections(rig.dispatcher, rig.reactor, Mock(), {}, Mock(), rig.tick)
+    owner = connections.Connections(rig.dispatcher, rig.reactor, ALONE, {}, Mock(), rig.tick)
     listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     owner.listeners, old = [listener], connect()
     # On loopback, an open connection keeps room for two segments of 64 KiB.
@@ -175,4 +176,12 @@ def test_only_a_small_limit_bounds_the_receive_buffers(
 ):
     monkeypatch.setattr(connections, "installed_bytes", lambda: machine_mb * MIB)
     monkeypatch.setattr(connections, "PRESSURE", Mock(limit_bytes=limit_mb * MIB))
-    assert connections.receive_buffer_bytes() == buffer_kb * KIB
+    assert connections.receive_buffer_bytes(1) == buffer_kb * KIB
+
+
+@pytest.mark.parametrize(
+    ("clients", "buffer_kb"), [(0, 64), (256, 64), (257, 32), (512, 32), (513, 16), (10_000, 16)]
+)
+def test_many_clients_share_the_room_for_receive_buffers(monkeypatch, clients, buffer_kb):
+    monkeypatch.setattr(connections, "PRESSURE", Mock(limit_bytes=256 * MIB))
+    assert connections.receive_buffer_bytes(clients) == buffer_kb * KIB
