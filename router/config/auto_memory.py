@@ -8,6 +8,7 @@ from typing import Any
 
 from actors.system.container import memory_bytes
 from actors.system.footprint import (
+    ROUTER_BYTES,
     advised_for,
     advised_maxmemory,
     feature_bytes,
@@ -57,12 +58,12 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
     return advice
 
 
-def lent_bytes(config: Config, used: int, passing: int = 0) -> int:
+def lent_bytes(config: Config, used: int) -> int:
     """Return how much of its `used` bytes a plain cache gives back for a resize or an upgrade.
 
-    Its advice includes the room that other servers keep free for those. A `maxmemory` above the
-    advice does not count, since such a cache has to shrink even without them. It also makes room
-    for `passing` bytes, which it gets back afterwards.
+    That is the room that other servers keep free for those, and enough for a second router, which
+    a small container lacks. A `maxmemory` above the advice does not count, since such a cache has
+    to shrink even without them.
     """
     if not is_plain_cache(values := config.values) or values["replicaof"]:
         return 0
@@ -70,7 +71,7 @@ def lent_bytes(config: Config, used: int, passing: int = 0) -> int:
     if maxmemory > advised_for(limit, {**values, "io-workers": 1, "shards": 1}):
         return 0
     counts = values["io-workers"], max(values["shards"], default_shards())
-    kept = advised_maxmemory(limit, *counts, feature_bytes(values) + passing)
+    kept = advised_maxmemory(limit, *counts, feature_bytes(values) + ROUTER_BYTES)
     return int(min(max(maxmemory - kept, 0), used))
 
 

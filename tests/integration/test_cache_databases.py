@@ -151,7 +151,7 @@ def test_a_bad_setting_changes_nothing(server_pool, pairs, error):
         ("--cache-databases allkeys-lru 1 --maxmemory-policy allkeys-lru", "requires maxmemory-"),
         ("--cache-databases allkeys-lru 4 --databases 4", "the last one is 3"),
         ("--cache-databases allkeys-lru 0 --cluster-enabled yes", "not allowed in cluster mode"),
-        ("--maxmemory-auto yes --memory-limit 128mb", "the server can need 157 MB"),
+        ("--maxmemory-auto yes --memory-limit 96mb", "the server can need 96 MB"),
     ],
 )
 def test_a_bad_combination_does_not_start(tmp_path, options, error):
@@ -208,9 +208,9 @@ def test_an_index_and_sessions_in_a_protected_database_are_no_cache(own_server, 
 
 
 def test_more_processes_may_take_room_from_the_cache_but_not_from_protected_data(own_server):
-    options = "--maxmemory-auto", "yes", "--memory-limit", "240mb", *CACHE[2:]
+    options = "--maxmemory-auto", "yes", "--memory-limit", "179mb", *CACHE[2:]
     server = own_server(shards=1, workers=1, extra=options)
-    assert advised_maxmemory(240 * MB, 1, 2) < 30 * MB < advised_maxmemory(240 * MB, 2, 1)
+    assert advised_maxmemory(179 * MB, 1, 2) < 30 * MB < advised_maxmemory(179 * MB, 2, 1)
     assert write(server, 0, "job", 8000) | write(server, 1, "page", 8000) == {OK}
     with server.client(60) as client:
         for change in ("shards", 2), ("io-workers", 4):

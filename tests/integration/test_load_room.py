@@ -21,8 +21,8 @@ LIMIT = "--memory-limit", "256mb", "--maxmemory", "200mb"
 CACHE = *LIMIT, "--maxmemory-policy", "allkeys-lru"
 VOLATILE = *LIMIT, "--maxmemory-policy", "volatile-lru"
 VALUE = b"v" * 2000
-KEYS = 100_000
-"""Together they take about 200 MB."""
+KEYS = 110_000
+"""Together they take about 220 MB."""
 
 
 def write_snapshot(path, keys=KEYS, label=lambda n: b"", head=b""):

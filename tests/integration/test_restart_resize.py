@@ -50,8 +50,8 @@ def test_a_restart_that_would_not_fit_or_is_not_allowed_changes_nothing(own_serv
 @pytest.mark.parametrize(
     ("used_mb", "growth_mb", "disk_mb", "obstacle", "steps"),
     [
-        (655, 0, 2000, "", []),
-        (600, 100, 2000, "", ["at most 552 MB", "Repeat"]),
+        (675, 0, 2000, "", []),
+        (600, 100, 2000, "", ["at most 572 MB", "Repeat"]),
         (10, 700, 2000, "", ["Raise the memory limit", "Repeat"]),
         (600, 0, 1200, "", ["Free 64 MB", "Repeat"]),
         (600, 0, 2000, "PID 1", ["'shards 2' in the command line", "SHUTDOWN SAVE", "Start"]),

@@ -64,17 +64,17 @@ def test_the_advice_follows_the_policy(own_server):
         (("maxmemory-policy", "allkeys-lfu"), 329),
         (("appendonly", "yes"), 304),
         (("appendonly", "no"), 329),
-        (("memory-protection", "no"), 284),
+        (("memory-protection", "no"), 304),
         (("memory-protection", "yes"), 329),
-        (("maxmemory-policy", "volatile-lru"), 284),
-        (("maxmemory-policy", "noeviction"), 284),
-        (("cache-databases", "allkeys-lru 1"), 284),
+        (("maxmemory-policy", "volatile-lru"), 304),
+        (("maxmemory-policy", "noeviction"), 304),
+        (("cache-databases", "allkeys-lru 1"), 304),
     ):
         assert call(server, "CONFIG", "SET", *setting) == OK
         until(lambda advice=advice: megabytes(server, "maxmemory") == advice)
 
 
-@pytest.mark.parametrize(("limit", "size"), [(256, 79), (320, 143)])
+@pytest.mark.parametrize(("limit", "size"), [(256, 153), (320, 197)])
 def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server, limit, size):
     server = start(own_server, limit, *AUTO)
     with MemoryPeak(server.pid) as memory:
@@ -94,7 +94,7 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server, limit, 
         assert memory.peak_bytes() < limit * MB
 
 
-@pytest.mark.parametrize(("limit", "size", "after_split"), [(256, 79, 52), (400, 214, 164)])
+@pytest.mark.parametrize(("limit", "size", "after_split"), [(256, 128, 80), (400, 227, 177)])
 def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(
     own_server, limit, size, after_split
 ):
@@ -112,12 +112,24 @@ def test_a_full_plain_cache_makes_room_for_the_aof_and_still_splits(
         assert memory.peak_bytes() < limit * MB
 
 
-def test_a_full_plain_cache_upgrades_live(own_server):
-    server = start(own_server, 360, *AUTO, "--save", "3600 1")
+@pytest.mark.parametrize(("limit", "size"), [(290, 176), (360, 225)])
+def test_a_full_plain_cache_upgrades_live(own_server, limit, size):
+    server = start(own_server, limit, *AUTO, "--save", "3600 1")
     fill(server, 20_000)
-    assert megabytes(server) > 180
+    assert megabytes(server) > size - 2
     assert as_json(server, "upgrade", "--grace", 1)["state"] == "done"
-    assert megabytes(server) > 150
+    assert megabytes(server) > size - 60
+
+
+def test_the_replica_of_a_full_plain_cache_upgrades_live(own_server):
+    primary = start(own_server, 512, *AUTO)
+    fill(primary, 20_000)
+    following = "--replicaof", "127.0.0.1", str(primary.port)
+    replica = start(own_server, 512, *AUTO, *following, "--save", "3600 1")
+    until(lambda: info(replica)["master_link_status"] == "up", 60)
+    assert megabytes(replica) > 320
+    assert as_json(replica, "upgrade", "--grace", 1)["state"] == "done"
+    until(lambda: call(replica, "DBSIZE") == call(primary, "DBSIZE"))
 
 
 @pytest.mark.parametrize("shards", [1, 4])

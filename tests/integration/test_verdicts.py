@@ -330,7 +330,7 @@ def test_maxclients_is_advised_only_as_far_as_it_can_be_raised(start):
 
 
 def test_the_steps_of_a_refused_restart_keep_writes_working(start):
-    server = start("--memory-limit 300mb --maxmemory 114mb")
+    server = start("--memory-limit 240mb --maxmemory 114mb")
     call(server, "DEBUG", "POPULATE", 90, "key", 1 << 20)
     steps = shardctl(server, "shards", "add", "--restart", "--yes").stderr
     goal, limit = re.search(r"1\. .* at most (\d+) MB.*\n2\. .*maxmemory (\w+)'", steps).groups()
@@ -345,7 +345,7 @@ def test_the_steps_of_a_refused_restart_keep_writes_working(start):
 
 
 def test_a_restart_is_planned_with_the_memory_in_use_now(start):
-    server = start("--memory-limit 300mb")
+    server = start("--memory-limit 240mb")
     plan = "SHARDIS", "UPGRADE", 1, "SHARDS", 2, "DRYRUN"
     assert call(server, "DEBUG", "PAUSE-CRON", 1) == OK
     call(server, "DEBUG", "POPULATE", 90, "key", 1 << 20)
@@ -394,7 +394,7 @@ def test_one_key_with_a_ttl_does_not_hide_the_others(own_server, options, subjec
 
 
 def test_advice_for_an_unlimited_server_would_not_stop_its_writes(start):
-    server = start("--memory-limit 240mb")
+    server = start("--memory-limit 179mb")
     assert call(server, "SETRANGE", "large", 70 << 20, "x").startswith(b":")
     (found,) = (one for one in diagnosis(server).findings if one.name == "unlimited")
     assert "Provide more memory or delete keys first" in found.remedy

@@ -274,7 +274,7 @@ class Upgrade:
             raise UpgradeError("can't upgrade a server that read its configuration from stdin")
         used = self._supervisor.plan.page.total("used_memory")
         needed = upgrade_bytes(used, len(self._supervisor.shards))
-        if needed > spare_memory() + lent_bytes(self._config, used, ROUTER_BYTES):
+        if needed > spare_memory() + lent_bytes(self._config, used):
             raise UpgradeError(
                 f"an upgrade needs {needed >> 20} MB of free memory; restart the server instead"
             )
@@ -303,8 +303,7 @@ class Upgrade:
                 if shards:
                     loaded = as_text("shards", self._config.loaded["shards"])
                     state.directives["shards"] = loaded, str(shards)
-                used = self._supervisor.plan.page.total("used_memory")
-                lent = lent_bytes(self._config, used, ROUTER_BYTES)
+                lent = lent_bytes(self._config, self._supervisor.plan.page.total("used_memory"))
                 async with reserved(min(lent, ROUTER_BYTES)):
                     successor = await self._prepared(state)
                 self.state = "ending"

@@ -17,7 +17,7 @@ from tests.support.replicas import OK, ManualReplica, await_info, follow, info, 
 
 KEYS = 2580
 VALUE = Random(1).randbytes(64 << 10)
-TIGHT_MB, AMPLE_MB = 370, 800
+TIGHT_MB, AMPLE_MB = 350, 800
 NO_SPILL = "its file system is in memory"
 
 pytestmark = pytest.mark.usefixtures("ours_only")

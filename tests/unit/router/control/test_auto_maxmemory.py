@@ -8,7 +8,6 @@ import pytest
 from actors.system.container import reserve_of
 from actors.system.footprint import (
     BASE_BYTES,
-    ROUTER_BYTES,
     advised_for,
     advised_maxmemory,
     upgrade_bytes,
@@ -107,7 +106,7 @@ def test_a_small_plain_cache_leaves_room_for_its_clients(limit, advice):
 @pytest.mark.parametrize(
     ("options", "used_mb", "lent_mb"),
     [
-        ("--maxmemory 329mb", 329, 67),
+        ("--maxmemory 329mb", 329, 105),
         ("--maxmemory 329mb", 10, 10),
         ("--maxmemory 330mb", 329, 0),
         ("--maxmemory 200mb", 200, 0),
@@ -115,9 +114,7 @@ def test_a_small_plain_cache_leaves_room_for_its_clients(limit, advice):
         ("--maxmemory 329mb --maxmemory-policy volatile-lru", 329, 0),
     ],
 )
-def test_a_plain_cache_gives_back_only_what_others_keep_free(
-    monkeypatch, options, used_mb, lent_mb
-):
+def test_a_plain_cache_gives_back_only_a_part(monkeypatch, options, used_mb, lent_mb):
     monkeypatch.setattr(auto_memory, "memory_bytes", lambda: 512 << 20)
     monkeypatch.setattr(auto_memory, "default_shards", lambda: 2)
     line = f"--io-workers 1 --shards 1 --maxmemory-policy allkeys-lru {options}"
@@ -132,7 +129,7 @@ def test_a_full_plain_cache_can_make_room_for_a_live_upgrade(monkeypatch, limit_
     config = read_command_line(line.split())
     used = config.values["maxmemory"] = advised_for(limit_mb << 20, config.values)
     spare = (limit_mb << 20) - BASE_BYTES - used - reserve_of(limit_mb << 20)
-    assert spare + auto_memory.lent_bytes(config, used, ROUTER_BYTES) >= upgrade_bytes(used, 1)
+    assert spare + auto_memory.lent_bytes(config, used) >= upgrade_bytes(used, 1)
 
 
 def test_the_shards_of_a_higher_limit_count_only_once_that_is_confirmed(monkeypatch):
