@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final, Never
 
 from actors.ipc.boot import Boot
@@ -28,6 +28,8 @@ from actors.system.process_stats import shared_excess_bytes, unreclaimable_bytes
 from persistence.rdb.loading import LoadError
 from protocol.settings.eviction import shrinkable_bytes
 from shards.execution.call.runner import Runner
+from shards.migration.compaction import Compactor
+from shards.process.reclaimer import Reclaimer
 
 MB: Final = 1 << 20
 ROOM_BYTES_MIN: Final = UNIT_BYTES_MIN
@@ -39,6 +41,8 @@ WORKER_START_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 0.001
 """Shorter than a step of the load, so that a check follows each."""
 READING_SECONDS_MAX: Final = 0.1
+RECLAIM_SECONDS: Final = 0.2
+"""The time for defragmenting after each step of the load, which thus all but waits for it."""
 
 logger = logging.getLogger("shardis")
 
@@ -65,6 +69,9 @@ class LoadRoom:
         self._forked_at: dict[int, float] = {}  # by worker, as first seen
         self._pids: list[int] = []
         self._shared_bytes, self._shared_due = 0, 0.0
+        compactor = Compactor(self._keyspace, self._limit)
+        self._reclaimer = Reclaimer(asyncio.get_running_loop(), self._keyspace, compactor)
+        self._reclaiming: Iterator[bool] | None = None
 
     async def watch(self) -> Never:
         """Run between the steps of the load, until cancelled. Raises LoadError."""
@@ -73,6 +80,7 @@ class LoadRoom:
             if (now := time.monotonic()) >= due:
                 due = now + self._read()
             self._evict()
+            self._reclaim()
             await asyncio.sleep(CHECK_SECONDS)
 
     def report(self) -> None:
@@ -94,6 +102,9 @@ class LoadRoom:
         missing = wanted + (unforked + starting) * WORKER_BYTES - free
         if missing <= 0:
             self._full_bytes, self._kept_bytes = 0, container.UNLIMITED_BYTES
+        elif self._from_aof:
+            # The deletions in an AOF leave gaps, which the server that wrote it has returned.
+            self._reclaiming = self._reclaiming or self._reclaimer.steps_now(CACHE_UNIT_BYTES_MIN)
         elif self._full_bytes or not self._obstacle():
             self._full_bytes = self._full_bytes or self._keyspace.used_memory
             # Evicted keys return no pages, but leave gaps that the next keys fill.
@@ -145,6 +156,12 @@ class LoadRoom:
         while keyspace.used_memory > self._kept_bytes and evictor.evict():
             self._evicted_keys += 1
         self._evicted_bytes += before - keyspace.used_memory
+
+    def _reclaim(self) -> None:
+        until = time.monotonic() + RECLAIM_SECONDS
+        while self._reclaiming is not None and time.monotonic() < until:
+            if not next(self._reclaiming, False):
+                self._reclaiming = None
 
     def _fail(self) -> Never:
         cause = self._obstacle() or "evicting keys has not freed enough"

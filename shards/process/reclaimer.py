@@ -107,6 +107,13 @@ class Reclaimer:
         else:
             self._timer = self.loop.call_later(CHECK_SECONDS, self.check)
 
+    def steps_now(self, growth_min: int) -> Iterator[bool]:
+        """Reclaim at the caller's pace, if the slack has grown by `growth_min` bytes."""
+        self.baseline = min(self.baseline, slack := self._slack())
+        if slack - self.baseline >= growth_min:
+            self.needs_defrag, self.defrag_seconds = True, 0.0
+            yield from self._reclaim()
+
     def _run(self, steps: Iterator[bool]) -> None:
         self.pace.share = BUDGET if self._is_urgent else SHARE
         if not self.compactor.is_running and self.pace.run(lambda: next(steps, False)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from random import Random
 
 import pytest
 
@@ -105,6 +106,19 @@ def test_nothing_is_left_out_of_an_aof(tmp_path, shards):
         pass
     with started(ours(tmp_path, *LOGGED, shards=shards, workers=1)) as server:
         assert size(server) == KEYS
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_the_gaps_that_an_aof_leaves_do_not_end_the_start(tmp_path, shards):
+    """A cache of 120 MB evicts its small values at random, to make room for larger ones."""
+    small = [b"%06d" % n for n in range(220_000)]
+    commands = [encode("SET", key, VALUE[:500]) for key in small]
+    Random(1).shuffle(small)
+    for n in range(4500):
+        commands += encode("DEL", *small[n * 37 : n * 37 + 37]), encode("SET", n, VALUE * 10)
+    (tmp_path / "appendonly.aof").write_bytes(b"".join(commands))
+    with started(ours(tmp_path, *CACHE, *LOGGED, shards=shards, workers=1)) as server:
+        assert size(server) == len(small) - 4500 * 36
 
 
 def test_a_replica_that_resumes_loses_the_same_keys(tmp_path):
