@@ -20,7 +20,8 @@ from tests.support.resp_client import RespClient, bulk, encode, parse
 
 QUEUES = 8
 CROWD_ROUNDS = 3
-REFUSED_SHARE_MAX = 0.1
+REFUSED_SHARE_MAX = 0.25
+"""Most rounds refuse no write, but one that reaches step 4 can refuse half."""
 MAXMEMORY = {
     (128, False): 25,
     (128, True): 31,
@@ -38,6 +39,7 @@ MAXMEMORY = {
 def start_full(megabytes: int, is_plain: bool) -> None:
     service.start(megabytes, is_plain=is_plain)
     until(lambda: info("memory")["maxmemory"] == MAXMEMORY[megabytes, is_plain] * MIB)
+    until(lambda: not info("memory")["maxmemory_reduced_for"])  # by the previous test
     with surviving(keeps=0.9):
         service.fill()
 

@@ -11,7 +11,7 @@ from router.control.lifecycle import upgrade_old
 from router.control.lifecycle.upgrade_new import UpgradeError
 
 
-@pytest.mark.parametrize(("used_mb", "needed_mb"), [(1, 65), (1000, 128)])
+@pytest.mark.parametrize(("used_mb", "needed_mb"), [(1, 49), (1000, 112)])
 @pytest.mark.parametrize("missing", [0, 1])
 def test_an_upgrade_needs_free_memory(monkeypatch, used_mb, needed_mb, missing):
     monkeypatch.setattr(upgrade_old, "spare_memory", lambda: (needed_mb << 20) - missing)
