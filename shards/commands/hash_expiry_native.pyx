@@ -177,7 +177,8 @@ cdef bint read_conditional_fields(const Argv *argv, Request *request, Buffer *ou
             return reject_unknown(out, word)
     if not request.count:
         return reject(out, b"ERR missing FIELDS argument")
-    if request.conditions & (request.conditions - 1):
+    if request.conditions & (request.conditions - 1) and request.conditions not in (
+            IF_XX | IF_GT, IF_XX | IF_LT):      # Valkey allows these two
         return reject(out, b"ERR Multiple condition flags specified")
     return True
 
@@ -247,11 +248,11 @@ cdef bint allows(int condition, int64_t old, int64_t new) noexcept nogil:
     """No TTL counts as an infinite one."""
     if condition == IF_NX:
         return old == 0
-    if condition == IF_XX:
-        return old != 0
-    if condition == IF_GT:
+    if condition & IF_XX and old == 0:
+        return False
+    if condition & IF_GT:
         return 0 < old < new
-    return old == 0 or new < old
+    return old == 0 or new < old or not condition & IF_LT
 
 
 cdef int change_field(Hash *hash, const Arg *field, const Request *request) noexcept nogil:

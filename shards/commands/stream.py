@@ -378,7 +378,9 @@ def xclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
         deliveries = claim.deliveries
         if deliveries < 0:
             # An entry that was not pending counts as delivered once.
-            deliveries = (1 if pending is None else pending[2]) + (not claim.only_ids)
+            deliveries = min(
+                (1 if pending is None else pending[2]) + (not claim.only_ids), INT64_MAX
+            )
         take(ctx, view, body, key, group, consumer, id, claim, deliveries)
         claimed += 1
         moved = False  # the propagated claim includes LASTID
@@ -470,7 +472,7 @@ def xautoclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
             view.acknowledge(group, [id])
             deleted.append(shown(id))
         elif idle_ms <= 0 or ctx.now_ms - pending[1] >= idle_ms:
-            deliveries = pending[2] + (not claim.only_ids)
+            deliveries = min(pending[2] + (not claim.only_ids), INT64_MAX)
             take(ctx, view, body, key, group, consumer, id, claim, deliveries)
             claimed += 1
         id = None if id == HIGHEST else view.next_pending(group, following(id))

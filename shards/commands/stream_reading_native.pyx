@@ -395,7 +395,7 @@ cdef uint64_t deliver_history(Shard *shard, Reading *reading, Source *source,
             if not reading.is_preview:
                 before_pending(source.pool, source.stream, source.group, id)
                 pending.delivered_ms = wall_ms(shard.store)
-                pending.deliveries += 1
+                pending.deliveries += pending.deliveries < <uint64_t>INT64_MAX
         else:
             reply_header(out, c"*", 2)
             reply_id(out, id)

@@ -97,3 +97,24 @@ def test_another_login_does_not_keep_a_revoked_subscription(shardis, client, rev
         assert deaf.read_to_end() == b""
         assert second.call("PING") == b"+PONG\r\n"
     client.call("ACL", "DELUSER", "first", "deaf", "second")
+
+
+@pytest.mark.parametrize(
+    "line", ["XCLAIM x g d 0 1-1", "XAUTOCLAIM x g d 0 0", "XREADGROUP GROUP g c STREAMS x 0"]
+)
+def test_a_delivery_count_stops_at_its_maximum(client, line):
+    most = (1 << 63) - 1
+    client.call("XADD", "x", "1-1", "f", "v")
+    client.call("XGROUP", "CREATE", "x", "g", 0)
+    client.call("XCLAIM", "x", "g", "c", 0, "1-1", "FORCE", "RETRYCOUNT", most)
+    assert b"1-1" in client.call(*line.split())
+    assert client.call("XPENDING", "x", "g", "-", "+", 1).endswith(b":%d\r\n" % most)
+
+
+@pytest.mark.parametrize(("condition", "replies"), [("GT", (0, 0, 1)), ("LT", (0, 1, 0))])
+def test_a_field_ttl_takes_xx_beside_a_comparison_as_in_valkey(client, condition, replies):
+    client.call("HSET", "h", "none", 1, "long", 1, "short", 1)
+    client.call("HEXPIRE", "h", 9000, "FIELDS", 1, "long")
+    client.call("HEXPIRE", "h", 1000, "FIELDS", 1, "short")
+    reply = client.call("HEXPIRE", "h", 5000, "XX", condition, "FIELDS", 3, "none", "long", "short")
+    assert reply == b"*3\r\n:%d\r\n:%d\r\n:%d\r\n" % replies
