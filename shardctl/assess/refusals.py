@@ -82,7 +82,10 @@ class Refusals:
             return "" if form.fullmatch(b" ".join(line.arguments()).upper()) else "unknown options"
         if module_of(command.name):
             return self.of_command(command, line.arguments())
-        if command.arity > 0 or command.group not in GROUPS or command.name in NOT_RUN:
+        if command.arity > 0:  # counting the quotes is cheaper than parsing
+            may_exceed = line.escaped.count('"') > 2 * command.arity
+            return "unknown options" if may_exceed and len(line.arguments()) > command.arity else ""
+        if command.group not in GROUPS or command.name in NOT_RUN:
             return ""
         if not command.keys or not (words := WORD.findall(line.escaped)):
             return ""

@@ -329,8 +329,8 @@ def _protected_keys(plan: Plan) -> Iterator[Finding]:
     keys = sum(int(one.optional_info("stats").get("blessed_keys", 0)) for one in plan.sources)
     if not keys:
         return
-    # A scan may copy the source's policy only after the keys, when the target cannot refuse them.
-    servers = plan.target, *(plan.sources if plan.is_scan else ())
+    # The source's policy may be copied after the keys, when the target cannot refuse them.
+    servers = plan.target, *plan.sources
     policies = {one.optional_info("memory").get("maxmemory_policy", NO_EVICTION) for one in servers}
     is_accepted = "yes" in (plan.target.optional("CONFIG", "GET", "drop-bless-flags") or ())
     yield (risk if is_accepted or policies == {NO_EVICTION} else wrong)(

@@ -22,7 +22,7 @@ from persistence.aof.manifest import Manifest, ManifestError, Part
 from persistence.aof.scanned import BAD_FORMAT, NOT_LAST, UNEXPECTED_END
 from persistence.aof.zero_tail import written_size, written_sizes
 from persistence.files.disk import make_directory, rename_file, truncate_to
-from persistence.files.rdb_header import has_signature
+from persistence.files.rdb_header import COMPRESSED, has_signature
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError, check_blessed
@@ -218,7 +218,7 @@ class LogLoading:
             raise LoadError(str(error)) from None
         data.madvise(mmap.MADV_SEQUENTIAL)
         start = 0
-        if has_signature(data):
+        if has_signature(data) or data[: len(COMPRESSED)] == COMPRESSED:  # refused by name
             start = await self._load_preamble(part, data)
         commands = memoryview(data)[: max(start, written)]  # a preamble may end with zeros
         replay = Replay(self._runner, commands, start)

@@ -114,6 +114,8 @@ def test_unsupported_commands_are_named_even_inside_scripts():
             "T-Digest: compression parameter must not exceed 1000000",
         ),
         ("BGSAVE CANCEL", "unknown options"),
+        ("EXEC NX secret", "unknown options"),
+        ("SISMEMBER secret secret XX", "unknown options"),
         ("SET secret@ secret NEWOPTION", "unknown options"),
         ("lua ZRANGE secret 0 1 NEWOPTION", "unknown options"),
     ],

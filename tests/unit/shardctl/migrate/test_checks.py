@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from shardctl.migrate import inexact_writes, sync
+from shardctl.migrate import checks, inexact_writes, sync
 from shardctl.migrate.servers import MigrationError
 from shardctl.migrate.surprises import is_higher
 
@@ -66,3 +66,14 @@ def test_the_sync_lasts_until_the_target_has_built_its_indexes(monkeypatch):
     target = Mock(info=Mock(side_effect=[{"loading": "1"}, {"loading": "0"}]))
     sync._wait_for_link(Mock(), target, Mock())
     assert target.info.call_count == 2
+
+
+@pytest.mark.parametrize("is_scan", [False, True])
+@pytest.mark.parametrize(("policy", "is_wrong"), [("allkeys-lru", True), ("noeviction", False)])
+def test_blessed_keys_stop_a_migration_from_a_cache(is_scan, policy, is_wrong):
+    source, target = Mock(), Mock()
+    source.optional_info.return_value = {"blessed_keys": "1", "maxmemory_policy": policy}
+    target.optional_info.return_value = {"maxmemory_policy": "noeviction"}
+    target.optional.return_value = ["drop-bless-flags", "no"]
+    (finding,) = checks._protected_keys(Mock(sources=[source], target=target, is_scan=is_scan))
+    assert finding.is_wrong == is_wrong
