@@ -1,8 +1,9 @@
-"""Keeps the first load of a shard's data within the server's memory limit.
+"""Keeps the load of a shard's data within the server's memory limit.
 
 Without this, the kernel would kill every start on data that does not fit, and log no cause. A cache
-that loads a snapshot evicts by its policy instead. Any other load fails: the commands of an AOF
-depend on the keys before them, and a replica must hold all of its primary's keys.
+that loads a snapshot evicts by its policy instead. An AOF's load can only defragment, because its
+commands depend on the keys before them, and a replica must hold all of its primary's keys. If that
+is not enough, the start fails.
 """
 
 from __future__ import annotations
@@ -57,11 +58,12 @@ class LoadRoom:
         values: dict[str, Any],
         *,
         from_aof: bool,
+        may_fail: bool,
         before_eviction: Callable[[], object],
     ) -> None:
         self._boot, self._values, self._from_aof = boot, values, from_aof
         self._keyspace, self._limit = runner.keyspace, runner.memory_limit
-        self._before_eviction = before_eviction
+        self._may_fail, self._before_eviction = may_fail, before_eviction
         self._empty_bytes = self._keyspace.used_memory
         self._full_bytes = 0  # the keys' memory when the cache ran out of room; 0 if it has room
         self._kept_bytes = container.UNLIMITED_BYTES  # what the keys may take
@@ -109,7 +111,8 @@ class LoadRoom:
             self._full_bytes = self._full_bytes or self._keyspace.used_memory
             # Evicted keys return no pages, but leave gaps that the next keys fill.
             self._kept_bytes = min(self._kept_bytes, self._full_bytes - missing // shards)
-        if free < ROOM_BYTES_MIN and self._keyspace.used_memory - self._empty_bytes > MB:
+        has_data = self._keyspace.used_memory - self._empty_bytes > MB
+        if free < ROOM_BYTES_MIN and has_data and self._may_fail:
             self._fail()
         return min(-missing / (GROWTH_BYTES_PER_MS * shards) / 1000, READING_SECONDS_MAX)
 

@@ -176,8 +176,7 @@ class Loader:
 
     async def _within_memory(self, load: Coroutine[Any, Any, None]) -> None:
         """Run `load`, and keep it within the memory limit. Raises LoadError if it does not fit."""
-        # A restarted shard loads what fitted before, and a shortage then is likely to pass.
-        if not (self._is_first_load and self.values["memory-protection"]):
+        if not (self.values["memory-protection"] and (self._is_first_load or self.from_aof)):
             await load
             return
         room = LoadRoom(
@@ -185,6 +184,8 @@ class Loader:
             self.runner,
             self.values,
             from_aof=self.from_aof,
+            # A restarted shard loads what fitted before, and a shortage then is likely to pass.
+            may_fail=self._is_first_load,
             before_eviction=self.start_recording,
         )
         tasks = asyncio.create_task(load), asyncio.create_task(room.watch())

@@ -14,6 +14,7 @@ from tests.support.patience import until
 from tests.support.replicas import PROMPT, await_sync, call, info, running
 from tests.support.resp_client import encode
 from tests.support.servers import ServerError
+from tests.support.shardctl import shardctl
 
 pytestmark = [pytest.mark.extended, pytest.mark.safety, pytest.mark.fresh_interpreter]
 
@@ -119,6 +120,10 @@ def test_the_gaps_that_an_aof_leaves_do_not_end_the_start(tmp_path, shards):
     (tmp_path / "appendonly.aof").write_bytes(b"".join(commands))
     with started(ours(tmp_path, *CACHE, *LOGGED, shards=shards, workers=1)) as server:
         assert size(server) == len(small) - 4500 * 36
+        with MemoryPeak(server.pid) as peak:
+            assert shardctl(server, "restart", "shard", 0).returncode == 0
+            assert size(server) == len(small) - 4500 * 36
+        assert peak.peak_bytes() < 256 * MB, peak.moment
 
 
 def test_a_replica_that_resumes_loses_the_same_keys(tmp_path):
