@@ -17,6 +17,7 @@ from tests.support.backups import covered_second, following, run
 from tests.support.patience import until
 from tests.support.replicas import PROMPT, await_sync, call, follow, info, restart
 from tests.support.resp_client import bulk, encode, integer
+from tests.support.servers import Oracle
 from tests.support.shardctl import as_json, shardctl
 from tests.support.slots import slot
 
@@ -330,8 +331,10 @@ def test_a_restored_bitmap_is_decompressed_once(own_server, caller):
     timings.record("GETBIT on a restored bitmap, compressed/plain", seconds[1] / seconds[0])
 
 
-def test_assess_predicts_the_gain(own_server, oracle):
-    ours = own_server(extra=ON)
+def test_assess_predicts_the_gain(own_server, request):
+    ours, oracle = own_server(extra=ON), Oracle()  # a used Redis has megabytes of statistics
+    request.addfinalizer(oracle.kill)
+    oracle.start()
     for server in ours, oracle:
         with server.client(60) as client:
             client.pipeline(("SET", number, page(50 * number + 1)) for number in range(900))
