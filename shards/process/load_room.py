@@ -9,9 +9,11 @@ is not enough, the start fails.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from typing import Any, Final, Never
 
 from actors.ipc.boot import Boot
@@ -42,8 +44,7 @@ WORKER_START_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 0.001
 """Shorter than a step of the load, so that a check follows each."""
 READING_SECONDS_MAX: Final = 0.1
-RECLAIM_SECONDS: Final = 0.2
-"""The time for defragmenting after each step of the load, which thus all but waits for it."""
+RECLAIM_STEP_SECONDS: Final = 0.02
 
 logger = logging.getLogger("shardis")
 
@@ -74,6 +75,24 @@ class LoadRoom:
         compactor = Compactor(self._keyspace, self._limit)
         self._reclaimer = Reclaimer(asyncio.get_running_loop(), self._keyspace, compactor)
         self._reclaiming: Iterator[bool] | None = None
+
+    async def run(self, load: Coroutine[Any, Any, None]) -> None:
+        """Run `load`. It waits while the heap is defragmented, which it would otherwise outrun."""
+        await self._drive(load)
+
+    @types.coroutine
+    def _drive(self, load: Coroutine[Any, Any, None]) -> Generator[Any]:
+        with contextlib.suppress(StopIteration):
+            awaited = load.send(None)
+            while True:
+                try:
+                    yield awaited
+                    while self._reclaiming is not None:
+                        yield from asyncio.sleep(CHECK_SECONDS).__await__()
+                except BaseException as error:  # as `await` would, pass it on to the load
+                    awaited = load.throw(error)
+                else:
+                    awaited = load.send(None)
 
     async def watch(self) -> Never:
         """Run between the steps of the load, until cancelled. Raises LoadError."""
@@ -107,12 +126,13 @@ class LoadRoom:
         elif self._from_aof:
             # The deletions in an AOF leave gaps, which the server that wrote it has returned.
             self._reclaiming = self._reclaiming or self._reclaimer.steps_now(CACHE_UNIT_BYTES_MIN)
+            self._reclaim()
         elif self._full_bytes or not self._obstacle():
             self._full_bytes = self._full_bytes or self._keyspace.used_memory
             # Evicted keys return no pages, but leave gaps that the next keys fill.
             self._kept_bytes = min(self._kept_bytes, self._full_bytes - missing // shards)
         has_data = self._keyspace.used_memory - self._empty_bytes > MB
-        if free < ROOM_BYTES_MIN and has_data and self._may_fail:
+        if free < ROOM_BYTES_MIN and has_data and self._may_fail and not self._reclaiming:
             self._fail()
         return min(-missing / (GROWTH_BYTES_PER_MS * shards) / 1000, READING_SECONDS_MAX)
 
@@ -161,7 +181,7 @@ class LoadRoom:
         self._evicted_bytes += before - keyspace.used_memory
 
     def _reclaim(self) -> None:
-        until = time.monotonic() + RECLAIM_SECONDS
+        until = time.monotonic() + RECLAIM_STEP_SECONDS
         while self._reclaiming is not None and time.monotonic() < until:
             if not next(self._reclaiming, False):
                 self._reclaiming = None

@@ -188,7 +188,7 @@ class Loader:
             may_fail=self._is_first_load,
             before_eviction=self.start_recording,
         )
-        tasks = asyncio.create_task(load), asyncio.create_task(room.watch())
+        tasks = asyncio.create_task(room.run(load)), asyncio.create_task(room.watch())
         done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in pending:
             task.cancel()

@@ -201,7 +201,7 @@ def test_a_cache_is_promoted_and_evicts_what_does_not_fit(
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
 def test_a_target_that_would_reject_writes_is_not_promoted(source, monkeypatch, policy):
     monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 1)
-    run(source, "DEBUG POPULATE 1650 key 100000")
+    run(source, "DEBUG POPULATE 1800 key 100000")
     with running(*SMALL, "--maxmemory", "200mb", "--maxmemory-policy", policy, shards=1) as target:
         assert "may reject writes" in migrate(source, target, "--yes", "--force", code=1)
         assert run(source, "SET a 2") == b"OK"
