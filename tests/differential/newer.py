@@ -50,7 +50,9 @@ def hashes(rng: Random) -> Call:
         [rng.choice(("HINCRBY", "HINCRBYFLOAT", "HSETNX")), key, names[0], 2],
     ]
     if rng.random() < 0.8:
-        return damaged(rng, rng.choice(calls))
+        changed = damaged(rng, call := rng.choice(calls))
+        words = {str(word).upper() for word in changed}
+        return call if "XX" in words and words & {"GT", "LT"} else changed  # only Valkey takes both
     other = rng.choice([one for one in KEYS if one != key])
     calls = [["HGETALL", key], ["HSCAN", key, 0, "NOVALUES"], ["HDEL", key, *names]]
     return rng.choice([*calls, ["RENAME", key, other], ["COPY", key, other, "REPLACE"]])

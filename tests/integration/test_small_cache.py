@@ -74,8 +74,9 @@ def test_the_advice_follows_the_policy(own_server):
         until(lambda advice=advice: megabytes(server, "maxmemory") == advice)
 
 
-@pytest.mark.parametrize(("limit", "size"), [(256, 153), (320, 197)])
-def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server, limit, size):
+@pytest.mark.parametrize(("limit", "size", "lent"), [(256, 153, 40), (512, 329, 0)])
+def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server, limit, size, lent):
+    """In a small container, the keys have the replicator's room until it starts."""
     server = start(own_server, limit, *AUTO)
     with MemoryPeak(server.pid) as memory:
         fill(server, 4000)
@@ -86,10 +87,10 @@ def test_a_full_plain_cache_saves_takes_a_replica_and_splits(own_server, limit, 
         assert call(server, "BGSAVE").startswith(b"+")
         until(lambda: write(server, 50, 4000) or info(server, "persistence")["rdb_saves"] == "1")
         assert megabytes(server) > size - 8
-        assert join(server) > size - 5
+        assert join(server) > size - lent - 5
         assert shardctl(server, "shards", "add", 1).returncode == 0
         write(server, 50, 4000)
-        assert megabytes(server) > size - 25
+        assert megabytes(server) > size - lent - 25
         until(lambda: "RSS is" not in shardctl(server, "doctor").stdout, 10)
         assert memory.peak_bytes() < limit * MB
 
