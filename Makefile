@@ -76,7 +76,7 @@ bench             Benchmark against Redis and Valkey
 limits            Check the limits on latency and CPU time, on an idle machine
 docs              Build the manual as a website, in build/docs
 man               Build the man pages, in build/man
-reference         Regenerate the lists in docs/reference
+reference         Regenerate the lists in docs/reference, and the types of the directives
 release           Build an sdist and a wheel, in dist
 constraints       Pin the image's dependencies and the development tools to their newest permitted versions
 image             Build the Docker images, named IMAGE and DROP_IN

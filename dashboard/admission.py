@@ -13,14 +13,17 @@ import ipaddress
 import secrets
 import socket
 import time
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
 from starlette.requests import Request
 
 from dashboard.connection import Connection, Credentials, Refusal, Target
 from dashboard.requests import is_local, is_proxied
 from protocol.settings.words import bytes_of
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -32,7 +35,7 @@ class PasswordNeeded(Refusal):
     """The visitor could not connect to the server directly, and has not shown a password."""
 
 
-def open_addresses(values: Mapping[str, Any]) -> frozenset[Address]:
+def open_addresses(values: ConfigValues) -> frozenset[Address]:
     """Return the addresses on which the server accepts clients that have no certificate."""
     if not values["port"] and (not values["tls-port"] or values["tls-auth-clients"] == "yes"):
         return frozenset()

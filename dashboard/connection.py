@@ -7,9 +7,9 @@ import contextlib
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from protocol.client.redaction import login_error
 from protocol.client.reply_reader import ReplyReader
@@ -20,6 +20,9 @@ from sessions.net.tls_context import TlsError, client_context
 from shardctl.common.escaping import printable
 from shardctl.common.replication import STUCK
 from shardctl.diagnosis.checks.serving import BUSY
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 MEASURING: Final = ([b"SHARDIS", b"MOVE"], [b"SHARDIS", b"SLOT-MEMORY"])
 MEASURING_SECONDS: Final = 300.0
@@ -102,7 +105,7 @@ class Target:
     polls: Polls = field(default_factory=Polls, compare=False)
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> Target:
+    def of(cls, values: ConfigValues) -> Target:
         """Create a Target from the server's config directives.
 
         The plain TCP port is preferred, then the Unix socket, then the TLS port. Raises OSError if

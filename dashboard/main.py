@@ -18,7 +18,7 @@ import socket
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import uvicorn
 import uvloop
@@ -34,6 +34,9 @@ from router.common import log
 from router.common.listeners import describe
 from router.common.pinned_code import pin
 from sessions.net.tls_context import TlsError, server_context
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 SWEEP_SECONDS: Final = 30.0
 NICENESS: Final = 5
@@ -53,11 +56,11 @@ class Server(uvicorn.Server):
 class Settings:
     """The config directives most recently received from the router."""
 
-    def __init__(self, values: dict[str, Any]) -> None:
+    def __init__(self, values: ConfigValues) -> None:
         self._polls = Polls()
         self.update(values)
 
-    def update(self, values: dict[str, Any]) -> None:
+    def update(self, values: ConfigValues) -> None:
         self.values = values
         self.open_addresses = open_addresses(values)
 

@@ -7,14 +7,17 @@ Instead of adding those up, this measures how much the processes that work for i
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.memory_account import MemoryAccount
 from actors.ipc.page import SharedPage
 from actors.ipc.pressure import PRESSURE, STEP_BYTES, Holder, Level
 from actors.system.process_stats import resident_bytes
 from protocol.settings.replica_mode import enforced_maxmemory
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 MARGIN_BYTES: Final = 16 << 20
 """What a script can allocate between two checks."""
@@ -52,7 +55,7 @@ class MemoryWatch:
     def __init__(
         self,
         page: SharedPage,
-        settings: Mapping[str, Any],
+        settings: ConfigValues,
         pids: Callable[[], Iterable[int]],
         release: Callable[[], object],
     ) -> None:

@@ -7,10 +7,10 @@ doctor. It reads only manifests and file headers. The data itself is checked whe
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
@@ -22,6 +22,9 @@ from persistence.files.layout import LayoutError
 from persistence.files.save_stamp import read_stamp
 from persistence.rdb.merging import has_keys
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 
 @dataclass(frozen=True, slots=True)
 class Names:
@@ -32,7 +35,7 @@ class Names:
     appendfilename: str = "appendonly.aof"
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> Names:
+    def of(cls, values: ConfigValues) -> Names:
         return cls(values["dbfilename"], values["appenddirname"], values["appendfilename"])
 
     def read_manifest(self, log: Path) -> manifests.Manifest:

@@ -19,15 +19,18 @@ import os
 import tempfile
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import IO, Any, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from actors.ipc.pressure import PRESSURE
 from actors.system import disk_space
 from actors.system.disk_queue import DiskQueue
 from replication.backlog import Backlog
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 WRITE_BYTES_MIN: Final = 1 << 20
 WRITE_BYTES_MAX: Final = 8 << 20
@@ -47,7 +50,7 @@ _log = logging.getLogger("shardis")
 class SpillDisk:
     """The state of the data directory, which all of a replicator's `Spill`s share."""
 
-    def __init__(self, settings: Mapping[str, Any], data_bytes: Callable[[], int]) -> None:
+    def __init__(self, settings: ConfigValues, data_bytes: Callable[[], int]) -> None:
         self._settings = settings
         self._data_bytes = data_bytes
         self.problem = ""  # why the last write failed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.aof_records import AofRecord
@@ -16,6 +16,9 @@ from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
 from actors.ipc.rounds import Rounds
 from actors.ipc.status_board import StatusBoard
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 REPLICATOR: Final = 1023
 """The worker index that the replicator uses: the highest that fits in a transaction ID."""
@@ -92,7 +95,7 @@ class Boot:
     page: Any  # actors.ipc.page.SharedPage
     notes: Notes  # each process's status note, in shared memory
     passage: Passage
-    config: dict[str, Any]  # a snapshot: directive -> parsed value
+    config: ConfigValues  # a snapshot: directive -> parsed value
     hash_seed: bytes  # 16 bytes, the same in all of the server's processes
     run_id: str  # 40 hex digits
     topology: Topology

@@ -61,7 +61,7 @@ class SetTopology(Op[Literal["topology"]]):  # the fields of actors.ipc.boot.Top
 
 
 class SetConfig(Op[Literal["config"]]):
-    changes: dict[str, Any]
+    changes: Any  # ConfigValues, which does not exist at run time
 
 
 class ChangeUsers(Op[Literal["users"]]):  # see sessions/acl/accounts.py

@@ -10,10 +10,12 @@ from __future__ import annotations
 import contextlib
 import logging
 import resource
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from protocol.settings.cluster_mode import has_shard_ports
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
 
 OWN_DESCRIPTORS: Final = 64
 """Descriptors for libraries, the server log, the connection to the router and listeners."""
@@ -30,28 +32,27 @@ RESERVED_CLIENTS: Final = 32
 Applies only with `primary-port` or `sentinel-group`. See sessions/net/reserve.py.
 """
 
-DIRECTIVES: Final = frozenset({"maxclients", "shards", "io-workers"})
+DIRECTIVES: Final[frozenset[DirectiveName]] = frozenset({"maxclients", "shards", "io-workers"})
 """The directives that can change the required limit at run time."""
 
 logger = logging.getLogger("shardis")
-Settings = Mapping[str, Any]
 
 
 class TooFewDescriptors(Exception):
     """The open file limit is too low to serve even one client. The reason has been logged."""
 
 
-def has_reserve(settings: Settings) -> bool:
+def has_reserve(settings: ConfigValues) -> bool:
     return bool(settings.get("primary-port") or settings.get("sentinel-group"))
 
 
-def reserved_descriptors(settings: Settings) -> int:
+def reserved_descriptors(settings: ConfigValues) -> int:
     """Return how many file descriptors a worker or shard needs, apart from client sockets."""
     peers: int = max(settings["shards"], settings["io-workers"])
     return OWN_DESCRIPTORS + LINK_DESCRIPTORS * peers + RESERVED_CLIENTS * has_reserve(settings)
 
 
-def router_descriptors(settings: Settings) -> int:
+def router_descriptors(settings: ConfigValues) -> int:
     """Return how many file descriptors the router needs, including any shard port listeners."""
     children: int = settings["shards"] + settings["io-workers"]
     listeners: int = 0
@@ -61,7 +62,7 @@ def router_descriptors(settings: Settings) -> int:
     return OWN_DESCRIPTORS + CHILD_DESCRIPTORS * children + listeners
 
 
-def descriptors_per_client(settings: Settings) -> int:
+def descriptors_per_client(settings: ConfigValues) -> int:
     """Return how many file descriptors each client needs.
 
     That is normally 1. It is 2 if `primary-port` is set, because that port forwards each client to
@@ -70,13 +71,13 @@ def descriptors_per_client(settings: Settings) -> int:
     return 2 if settings.get("primary-port") else 1
 
 
-def needed_descriptors(clients: int, settings: Settings) -> int:
+def needed_descriptors(clients: int, settings: ConfigValues) -> int:
     """Return an open file limit that lets every process run with this many clients."""
     sockets = clients * descriptors_per_client(settings)
     return max(sockets + reserved_descriptors(settings), router_descriptors(settings))
 
 
-def allow_clients(clients: int, settings: Settings) -> int:
+def allow_clients(clients: int, settings: ConfigValues) -> int:
     """Try to raise the open file limit enough for `clients` clients.
 
     Return how many clients the resulting limit allows, at most `clients`.
@@ -97,13 +98,13 @@ def allow_clients(clients: int, settings: Settings) -> int:
     return min(clients, (soft - reserved_descriptors(settings)) // descriptors_per_client(settings))
 
 
-def clients_ceiling(settings: Settings) -> int:
+def clients_ceiling(settings: ConfigValues) -> int:
     """Return the highest maxclients that the hard open file limit allows, or 0 without a limit."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     return max((hard - reserved_descriptors(settings)) // descriptors_per_client(settings), 0)
 
 
-def fit_maxclients(changes: dict[str, Any], current: Settings) -> None:
+def fit_maxclients(changes: ConfigValues, current: ConfigValues) -> None:
     """Add a lower maxclients to `changes` if more shards or workers leave too few descriptors.
 
     `changes` has the directives about to be set, and `current` the settings in force. Does nothing
@@ -117,7 +118,7 @@ def fit_maxclients(changes: dict[str, Any], current: Settings) -> None:
         changes["maxclients"] = allowed
 
 
-def clients_at_start(maxclients: int, settings: Settings) -> int:
+def clients_at_start(maxclients: int, settings: ConfigValues) -> int:
     """Raise the open file limit and return the usable maxclients, logging as redis-server does.
 
     Raises TooFewDescriptors.

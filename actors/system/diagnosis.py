@@ -12,11 +12,13 @@ import functools
 import logging
 import os
 import signal
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.process import announce_crashes
 from actors.system.redaction import Redaction
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 VERBOSE: Final = 15
 LEVELS: Final = {
@@ -68,7 +70,7 @@ def keep_crash_reports(path: str) -> frozenset[int]:
     return frozenset({CrashReports.descriptor, _first_directory()})
 
 
-def apply_diagnosis(settings: Mapping[str, Any]) -> None:
+def apply_diagnosis(settings: ConfigValues) -> None:
     """Apply `loglevel`, `crash-log-enabled` and `hide-user-data-from-log`, if in `settings`."""
     Redaction.enabled = settings.get("hide-user-data-from-log", Redaction.enabled)
     if "loglevel" in settings:

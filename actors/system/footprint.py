@@ -6,8 +6,10 @@ their figures from here. container.py and disk_space.py measure what is availabl
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 BASE_BYTES: Final = 64 << 20
 """The anonymous memory of the router, one worker and one shard, once they have served traffic.
@@ -43,7 +45,7 @@ def save_bytes(changed: int, shards: int) -> int:
     return min(changed, shards * SAVE_BYTES)
 
 
-def feature_bytes(settings: Mapping[str, Any]) -> int:
+def feature_bytes(settings: ConfigValues) -> int:
     """Return the memory of the dashboard and of replication, as far as `settings` suggest them."""
     backlog = int(settings.get("repl-backlog-size", 0))
     has_peers = settings.get("sentinel-group") or settings.get("replicaof")
@@ -87,25 +89,25 @@ def advised_maxmemory(available: int, workers: int, shards: int, features: int =
     return _data_share(available - overhead)
 
 
-def is_plain_cache(settings: Mapping[str, Any]) -> bool:
+def is_plain_cache(settings: ConfigValues) -> bool:
     """Return whether any key may go when memory is short. A group's member may be a replica."""
-    is_protected = settings.get("memory-protection") not in (False, "no")
+    is_protected = _is_on(settings.get("memory-protection", True))
     evicts_all = settings.get("maxmemory-policy", "").startswith("allkeys")
     return evicts_all and is_protected and not settings.get("sentinel-group")
 
 
-def advised_for(available: int, settings: Mapping[str, Any]) -> int:
+def advised_for(available: int, settings: ConfigValues) -> int:
     """Return the advice. A plain cache can shrink, so it needs no room for a snapshot."""
     workers, shards, features = _counts(settings)
     usual = advised_maxmemory(available, workers, shards, features)
     if not is_plain_cache(settings):
         return usual
-    rewrites = shards * SAVE_BYTES * (settings.get("appendonly") in (True, "yes"))
+    rewrites = shards * SAVE_BYTES * _is_on(settings.get("appendonly", False))
     room = available - process_bytes(workers + shards) - features - burst_bytes(available)
     return max(min(_data_share(room - rewrites), (room - CLIENT_BYTES_MIN) >> 20 << 20), usual)
 
 
-def maxmemory_advice(available: int, settings: Mapping[str, Any]) -> str:
+def maxmemory_advice(available: int, settings: ConfigValues) -> str:
     if advised := advised_for(available, settings):
         return f"Set maxmemory to at most {advised >> 20}mb."
     workers, shards, features = _counts(settings)
@@ -114,7 +116,12 @@ def maxmemory_advice(available: int, settings: Mapping[str, Any]) -> str:
     return f"Provide more memory{fewer}: the server can need {needed} MB beside its data."
 
 
-def _counts(settings: Mapping[str, Any]) -> tuple[int, int, int]:
+def _is_on(value: bool | str) -> bool:
+    """shardctl passes the text of CONFIG GET."""
+    return value in (True, "yes")
+
+
+def _counts(settings: ConfigValues) -> tuple[int, int, int]:
     return settings["io-workers"], settings["shards"], feature_bytes(settings)
 
 

@@ -5,10 +5,13 @@ shardis has no such flag. Dropping it is harmless only if the policy cannot evic
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
 
 from protocol.settings.eviction import may_evict
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 DIRECTIVE: Final = "drop-bless-flags"
 FIRST_VERSION: Final = 16
@@ -20,6 +23,6 @@ REFUSAL: Final = (
 )
 
 
-def must_refuse(blessed: Iterable[tuple[int, bool]], values: Mapping[str, Any]) -> bool:
+def must_refuse(blessed: Iterable[tuple[int, bool]], values: ConfigValues) -> bool:
     """Whether the settings in `values` rule out any blessed key, given as (database, has TTL)."""
     return any(not values[DIRECTIVE] and may_evict(values, *key) for key in blessed)

@@ -14,8 +14,8 @@ import logging
 import mmap
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.redaction import redacted
 from persistence.files.snapshot_set import Source
@@ -25,6 +25,9 @@ from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import CommandError
 from protocol.knobs import knob
 from shards.keyspace.keyspace import Keyspace
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 logger = logging.getLogger("shardis")
 
@@ -55,7 +58,7 @@ def restore_libraries(
         raise LoadError(text) from None
 
 
-def check_blessed(loader: RdbLoader, values: Mapping[str, Any]) -> None:
+def check_blessed(loader: RdbLoader, values: ConfigValues) -> None:
     """Raise LoadError if the policy in `values` could evict a loaded key that BLESS protected."""
     if blessed.must_refuse(loader.blessed, values):
         logger.warning("%s", blessed.REFUSAL)

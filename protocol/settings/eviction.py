@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 NO_EVICTION: Final = "noeviction"
 REDIS_POLICIES: Final = (
@@ -23,7 +25,7 @@ CACHE_CAUSES: Final = {
 """Why a cache runs below `maxmemory`, by the value of `maxmemory_reduced_for` in INFO."""
 
 
-def eviction_policy(values: Mapping[str, Any]) -> str:
+def eviction_policy(values: ConfigValues) -> str:
     """Return the policy by which keys are evicted, from all databases or from the caches."""
     caches: str = values.get("cache-databases", "")
     return caches.partition(" ")[0] or str(values["maxmemory-policy"])
@@ -37,12 +39,12 @@ def shrinkable_bytes(keys: int, evictable: int, has_cache_databases: bool) -> in
     return evictable if has_cache_databases or 10 * evictable > keys else 0
 
 
-def cache_databases(values: Mapping[str, Any]) -> list[int]:
+def cache_databases(values: ConfigValues) -> list[int]:
     """Return the only databases that keys are evicted from, or [] if there is no such list."""
     return [int(word) for word in values.get("cache-databases", "").split()[1:]]
 
 
-def may_evict(values: Mapping[str, Any], database: int, has_ttl: bool) -> bool:
+def may_evict(values: ConfigValues, database: int, has_ttl: bool) -> bool:
     """Return whether the policy covers a key, whatever `maxmemory` is now."""
     policy, caches = eviction_policy(values), cache_databases(values)
     is_covered = policy.startswith("allkeys") or (has_ttl and policy != NO_EVICTION)

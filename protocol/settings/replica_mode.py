@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 
-def enforced_maxmemory(values: Mapping[str, Any]) -> int:
+def enforced_maxmemory(values: ConfigValues) -> int:
     """Return the maxmemory that triggers eviction and OOM errors, or 0 for no limit.
 
     By default a replica has no limit, and leaves eviction and OOM errors to its primary.
@@ -16,7 +18,7 @@ def enforced_maxmemory(values: Mapping[str, Any]) -> int:
     return int(values["maxmemory"])
 
 
-def expects_failovers(settings: Mapping[str, Any]) -> bool:
+def expects_failovers(settings: ConfigValues) -> bool:
     """Whether these settings ask for failovers that lose as few writes as possible."""
     wants_replicas = settings["min-replicas-to-write"] and settings["min-replicas-max-lag"]
     return bool(wants_replicas or settings["sentinel-group"])

@@ -5,14 +5,16 @@ These temporary copies do not count towards maxmemory.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 DEFAULT_PERCENT: Final = 10
 DEFAULT_BYTES_MIN: Final = 64 << 20
 
 
-def transit_budget(values: Mapping[str, Any]) -> int:
+def transit_budget(values: ConfigValues) -> int:
     """Return the memory limit in bytes for copying values between shards, or 0 for no limit.
 
     `values` is the configuration. If transit-memory-budget is 0, the limit is derived from

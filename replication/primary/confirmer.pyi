@@ -1,7 +1,8 @@
-from collections.abc import Callable, Mapping
-from typing import Any, final
+from collections.abc import Callable
+from typing import final
 
 from actors.ipc.confirmations import Confirmations
+from protocol.settings.typed import ConfigValues
 from replication.primary.connection import Replica
 from replication.primary.replicas import Replicas
 from replication.primary.waits import Waits
@@ -24,7 +25,7 @@ class Confirmer:
     def __init__(
         self,
         board: Confirmations,
-        settings: Mapping[str, Any],
+        settings: ConfigValues,
         replicas: Replicas,
         stream: Stream,
         waits: Waits,

@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from actors.ipc.pressure import STEP_BYTES
 from protocol.table import NativeTable
@@ -21,6 +21,9 @@ from replication.primary.memory import CopyMemory
 from replication.spill import SpillDisk
 from replication.status import ANNOUNCE, SyncStats
 from replication.stream.source import Stream
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 REPLICA_CLASS: Final = 1
 """The index of the replica class in the client-output-buffer-limit setting."""
@@ -50,7 +53,7 @@ class Replicas:
         table: NativeTable,
         history: History,
         stream: Stream,
-        settings: dict[str, Any],
+        settings: ConfigValues,
         settle: Callable[[], Awaitable[None]],
         on_change: Callable[[], None],
         lag: WriteLag,

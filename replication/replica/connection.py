@@ -9,9 +9,9 @@ import socket
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from protocol.knobs import knob
 from replication.history import HEARTBEAT
@@ -20,6 +20,9 @@ from replication.status import LinkStatus
 from sessions.host.direct_input import DirectInput
 from sessions.net.poller import Poller
 from sessions.net.tls_context import TlsError, outgoing_context
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 UNREAD_BYTES_MAX: Final = knob("replica-unread-bytes", 4 << 20, lowest=16 << 10)
 UNSENT_BYTES_MAX: Final = 1 << 20
@@ -54,7 +57,7 @@ class Connection(asyncio.Protocol):
         self.acked_offset = -1  # the highest that this connection has acknowledged
         self.failure = ""
 
-    async def open(self, address: tuple[str, int], settings: Mapping[str, Any]) -> None:
+    async def open(self, address: tuple[str, int], settings: ConfigValues) -> None:
         """Connect to the primary. Raises LinkError."""
         loop = asyncio.get_running_loop()
         try:

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Generator, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from protocol.client.redaction import login_error
 from protocol.client.requests import encode
 from protocol.settings.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
 from replication.history import Position
 from replication.replica.errors import LinkError, printable
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 READS_VALKEY: Final = b"9.2.0"
 """The newest Valkey whose RDB version shardis reads."""
@@ -42,7 +45,7 @@ class Resync(NamedTuple):
     """If the primary is itself a replica: its primary's flags from protocol/settings/json_rules."""
 
 
-def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
+def greet(settings: ConfigValues) -> Generator[bytes, bytes, int]:
     """Yield the PING, AUTH and REPLCONF requests that precede PSYNC. Raises LinkError.
 
     Return flags that make this replica run JSON commands exactly as the primary's version does.
@@ -99,7 +102,7 @@ def _json_rules() -> Generator[bytes, bytes, int]:
     return rules_of_redis(int(found[1])) if found else 0
 
 
-def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
+def primary_port(settings: ConfigValues) -> Generator[bytes, bytes, int]:
     """Yield a request for the primary's `primary-port`. Return that port, or 0 if it has none.
 
     This replica forwards the clients of its own `primary-port` to the returned port.
@@ -158,7 +161,7 @@ def psync(position: Position | None, *, failover: bool) -> Generator[bytes, byte
     raise LinkError(f"Unexpected reply to PSYNC from master: {printable(reply)}")
 
 
-def _announced_port(settings: Mapping[str, Any]) -> int:
+def _announced_port(settings: ConfigValues) -> int:
     tls_port = settings["tls-port"] if settings["tls-replication"] else 0
     return int(settings["replica-announce-port"] or tls_port or settings["port"])
 

@@ -21,12 +21,15 @@ import logging
 import os
 import socket
 import struct
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from actors.ipc.listening import Listener
 from protocol.settings.words import bytes_of
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
 
 NOT_SUPPORTED: Final = {
     errno.ENOPROTOOPT,
@@ -38,17 +41,20 @@ NOT_SUPPORTED: Final = {
 """Errors meaning that the kernel lacks an address family. Such a `bind` address is skipped."""
 SO_MARK: Final = 36
 SOMAXCONN_PATH: Final = "/proc/sys/net/core/somaxconn"
-PORTS: Final = {"tcp": "port", "tls": "tls-port", "primary": "primary-port"}
+PORTS: Final[dict[str, Literal["port", "tls-port", "primary-port"]]] = {
+    "tcp": "port",
+    "tls": "tls-port",
+    "primary": "primary-port",
+}
 """Maps each kind of listener to the directive that sets its port."""
-DIRECTIVES: Final = frozenset({"bind", "port", "tls-port"})
+DIRECTIVES: Final[frozenset[DirectiveName]] = frozenset({"bind", "port", "tls-port"})
 """The directives that change the listening sockets at run time."""
 
 logger = logging.getLogger("shardis")
-Settings = Mapping[str, Any]
 Place = tuple[int, Any]  # family and address, as bound
 
 
-def of_node(settings: Settings, port_offset: int | None) -> Settings:
+def of_node(settings: ConfigValues, port_offset: int | None) -> ConfigValues:
     """Return the listener settings for a shard's own port.
 
     The TCP and TLS ports are shifted by `port_offset`, and there is no Unix socket. If
@@ -56,8 +62,8 @@ def of_node(settings: Settings, port_offset: int | None) -> Settings:
     """
     if port_offset is None:
         return settings
-    ports = {name: settings[name] and settings[name] + port_offset for name in ("port", "tls-port")}
-    return {**settings, **ports, "unixsocket": ""}
+    port, tls_port = (one and one + port_offset for one in (settings["port"], settings["tls-port"]))
+    return {**settings, "port": port, "tls-port": tls_port, "unixsocket": ""}
 
 
 class ListenError(Exception):
@@ -105,7 +111,7 @@ class Listeners:
         self._inherited = inherited
         self._is_primary_port_open = True
 
-    def open(self, settings: Settings) -> None:
+    def open(self, settings: ConfigValues) -> None:
         """Bind all TCP, TLS and Unix sockets that `settings` configures. Raises ListenError."""
         staged = Staged([])
         inherited = {_place(listener): listener for listener in self._inherited}
@@ -128,7 +134,7 @@ class Listeners:
         if settings.get("sentinel-group"):  # see router/control/group/membership/port_gate
             self.set_primary_port(settings, False)
 
-    def close(self, settings: Settings) -> None:
+    def close(self, settings: ConfigValues) -> None:
         """Close all listeners, and unlink the Unix socket."""
         for listener in self.sockets:
             listener.close()
@@ -137,7 +143,7 @@ class Listeners:
             with contextlib.suppress(OSError):
                 os.unlink(settings["unixsocket"])
 
-    def stage(self, settings: Settings) -> Staged:
+    def stage(self, settings: ConfigValues) -> Staged:
         """Bind the new sockets that `settings` needs, and return them as a pending change.
 
         Pass the result to `commit`, or call its `abandon` to roll back. An old socket that
@@ -159,7 +165,7 @@ class Listeners:
         staged.listeners += [listener for listener in self.sockets if listener.kind == "unix"]
         return staged
 
-    def commit(self, staged: Staged, settings: Settings) -> list[Listener]:
+    def commit(self, staged: Staged, settings: ConfigValues) -> list[Listener]:
         """Switch to the listening sockets that `stage` has prepared.
 
         Return the sockets that were dropped. Close them once no process uses them.
@@ -169,7 +175,7 @@ class Listeners:
         self.sockets[:] = staged.listeners  # in place: the supervisor shares this list
         return given_up
 
-    def set_primary_port(self, settings: Settings, is_open: bool) -> None:
+    def set_primary_port(self, settings: ConfigValues, is_open: bool) -> None:
         """Open this process's listeners on `primary-port` if `is_open`, or else close them.
 
         That port always leads clients to the current primary. Raises ListenError.
@@ -214,7 +220,7 @@ def describe(listener: socket.socket) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def fields(settings: Settings) -> list[str]:
+def fields(settings: ConfigValues) -> list[str]:
     """Return the values of INFO's listenerN fields, for TCP, Unix and TLS if configured."""
     texts: list[str] = []
     binds = "".join(f",bind={address}" for address in settings["bind"].split())
@@ -242,7 +248,7 @@ def check_backlog(backlog: int) -> None:
 
 
 def open_group(
-    kind: str, addresses: Iterable[str], port: int, settings: Settings
+    kind: str, addresses: Iterable[str], port: int, settings: ConfigValues
 ) -> list[Listener]:
     """Return a listening socket on `port` for each of `addresses`, given as in `bind`.
 
@@ -251,8 +257,10 @@ def open_group(
     socket open.
     """
     staged = Staged([])
+    settings = {**settings, "bind": " ".join(addresses)}
+    settings[PORTS[kind]] = port
     try:
-        _bind_all(kind, {**settings, "bind": " ".join(addresses), PORTS[kind]: port}, staged, {})
+        _bind_all(kind, settings, staged, {})
     except BaseException:
         staged.abandon()
         raise
@@ -261,7 +269,7 @@ def open_group(
 
 def _bind_all(
     kind: str,
-    settings: Settings,
+    settings: ConfigValues,
     staged: Staged,
     bound: dict[Place, Listener],
     make_room: Callable[[int, Staged], bool] = lambda port, staged: False,
@@ -318,7 +326,7 @@ def _again(listener: Listener) -> Listener:
 
 def _bind(
     found: list[Place],
-    settings: Settings,
+    settings: ConfigValues,
     staged: Staged,
     make_room: Callable[[int, Staged], bool],
 ) -> Listener:
@@ -374,7 +382,7 @@ def _place(listener: Listener) -> Place:
     return int(listener.family), listener.getsockname()
 
 
-def _unix(settings: Settings) -> Listener:
+def _unix(settings: ConfigValues) -> Listener:
     path: str = settings["unixsocket"]
     with contextlib.suppress(OSError):
         os.unlink(path)  # remove a previous server's socket, as redis-server does

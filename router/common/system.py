@@ -10,11 +10,14 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.container import memory_bytes, throttled_share
 from actors.system.descriptors import needed_descriptors
 from actors.system.footprint import DATA_SHARE_MAX, advised_for, maxmemory_advice
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 GOOD_CLOCKS: Final = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page")
 HUGE_PAGES: Final = "sys/kernel/mm/transparent_hugepage/enabled"
@@ -26,7 +29,6 @@ ADDRESS_SPACE_MIN: Final = 1280 << 20
 LIFT_ADDRESS_SPACE: Final = (
     "Remove the limit ('ulimit -v', or LimitAS in the systemd unit), and set maxmemory instead."
 )
-Settings = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +62,7 @@ class Machine:
         return self.root / "sys/fs/cgroup", self.root / "proc" / self.process / "cgroup"
 
 
-def clock(machine: Machine, _: Settings) -> str | None:
+def clock(machine: Machine, _: ConfigValues) -> str | None:
     path = "sys/devices/system/clocksource/clocksource0/current_clocksource"
     source = machine.read(path)
     if not source or source in GOOD_CLOCKS:
@@ -71,7 +73,7 @@ def clock(machine: Machine, _: Settings) -> str | None:
     )
 
 
-def overcommit(machine: Machine, _: Settings) -> str | None:
+def overcommit(machine: Machine, _: ConfigValues) -> str | None:
     mode = machine.read("proc/sys/vm/overcommit_memory")
     if mode != NEVER_OVERCOMMIT:
         return "" if mode else None
@@ -87,7 +89,7 @@ def forces_huge_pages(machine: Machine) -> bool:
     return "[always]" in machine.read(HUGE_PAGES)
 
 
-def huge_pages(machine: Machine, settings: Settings) -> str | None:
+def huge_pages(machine: Machine, settings: ConfigValues) -> str | None:
     if not forces_huge_pages(machine) or settings.get("disable-thp") in (True, "yes"):
         return "" if machine.read(HUGE_PAGES) else None
     return (
@@ -96,7 +98,7 @@ def huge_pages(machine: Machine, settings: Settings) -> str | None:
     )
 
 
-def backlog(machine: Machine, settings: Settings) -> str | None:
+def backlog(machine: Machine, settings: ConfigValues) -> str | None:
     allowed = machine.read("proc/sys/net/core/somaxconn")
     if not allowed.isdecimal() or int(allowed) >= settings["tcp-backlog"]:
         return "" if allowed else None
@@ -107,7 +109,7 @@ def backlog(machine: Machine, settings: Settings) -> str | None:
     )
 
 
-def open_files(machine: Machine, settings: Settings) -> str | None:
+def open_files(machine: Machine, settings: ConfigValues) -> str | None:
     for line in machine.read(f"proc/{machine.process}/limits").splitlines():
         if line.startswith("Max open files"):
             allowed = line.split()[4]
@@ -127,7 +129,7 @@ def address_space_limit(machine: Machine) -> int | None:
     return machine.number(f"proc/{machine.process}/limits", "Max address space")
 
 
-def unwritable_directory(settings: Settings) -> str:
+def unwritable_directory(settings: ConfigValues) -> str:
     """Return an error message if persistence is on but `dir` is not writable, else ""."""
     if not (settings["save"] or settings["appendonly"]) or os.access(settings["dir"], os.W_OK):
         return ""
@@ -149,7 +151,7 @@ def startup_obstacle() -> str:
     )
 
 
-def address_space(machine: Machine, settings: Settings) -> str | None:
+def address_space(machine: Machine, settings: ConfigValues) -> str | None:
     if (limit := address_space_limit(machine)) is None:
         return "" if machine.read(f"proc/{machine.process}/limits") else None
     room = max(limit - ADDRESS_SPACE_MIN, 0)
@@ -161,7 +163,7 @@ def address_space(machine: Machine, settings: Settings) -> str | None:
     )
 
 
-def swap(machine: Machine, _: Settings) -> str | None:
+def swap(machine: Machine, _: ConfigValues) -> str | None:
     size = machine.number("proc/meminfo", "SwapTotal")
     eagerness = machine.read("proc/sys/vm/swappiness")
     if size is None or not eagerness.isdecimal():
@@ -174,13 +176,13 @@ def swap(machine: Machine, _: Settings) -> str | None:
     )
 
 
-def memory(machine: Machine, settings: Settings) -> str | None:
+def memory(machine: Machine, settings: ConfigValues) -> str | None:
     available = memory_bytes(*machine.group)
     available = min(available, settings.get("memory-limit") or available)
     installed = (machine.number("proc/meminfo", "MemTotal") or 0) * 1024
     wanted = settings["maxmemory"]
     if is_automatic := not wanted and settings.get("maxmemory-auto"):
-        settings = {**settings, "replicaof": None}  # it takes the size that it needs as a primary
+        settings = {**settings, "replicaof": ""}  # it takes the size that it needs as a primary
     advised, advice = advised_for(available, settings), maxmemory_advice(available, settings)
     if wanted > advised:
         return (
@@ -197,7 +199,7 @@ def memory(machine: Machine, settings: Settings) -> str | None:
     return ""
 
 
-def processors(machine: Machine, _: Settings) -> str | None:
+def processors(machine: Machine, _: ConfigValues) -> str | None:
     share = throttled_share(*machine.group)
     if share is None or share < THROTTLED_SHARE_MAX:
         return None if share is None else ""
@@ -207,7 +209,7 @@ def processors(machine: Machine, _: Settings) -> str | None:
     )
 
 
-Check = Callable[[Machine, Settings], str | None]
+type Check = Callable[[Machine, ConfigValues], str | None]
 """A check returns the problem and its remedy, "" if all is well, or None if it cannot tell."""
 
 CHECKS: Final[Mapping[str, Check]] = {
@@ -225,7 +227,7 @@ LOGGED_ELSEWHERE: Final = ("listen-backlog", "open-files")
 """Checks that startup already reports with redis-server's own messages."""
 
 
-def report(settings: Settings, machine: Machine | None = None) -> tuple[bool, str]:
+def report(settings: ConfigValues, machine: Machine | None = None) -> tuple[bool, str]:
     """Return whether all checks pass, and the output of --check-system."""
     machine = machine or Machine()
     lines: list[str] = []
@@ -238,7 +240,7 @@ def report(settings: Settings, machine: Machine | None = None) -> tuple[bool, st
     return good, "".join(lines)
 
 
-def warnings(settings: Settings, machine: Machine | None = None) -> Iterator[tuple[str, str]]:
+def warnings(settings: ConfigValues, machine: Machine | None = None) -> Iterator[tuple[str, str]]:
     """Check the host's settings, and yield (check name, message) for each problem found.
 
     Checks that are listed in `ignore-warnings` are skipped.

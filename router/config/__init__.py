@@ -17,6 +17,8 @@
 
 The router holds the current values, as `config[name]`. Each child process gets a copy when it
 starts, as `Boot.config`. Both are keyed by a directive's name, never by an alias.
+Annotate such a dict as `ConfigValues` (protocol/settings/typed.pyi), and a list of names with
+`DirectiveName`, so that mypy checks them against the table.
 
 CONFIG SET (router/control/configurator.py) updates them all in these steps:
 
@@ -43,7 +45,7 @@ from router.config.directives import (
 )
 from router.config.kinds import ValueRefused
 from router.config.reader import ConfigError, FileUnreadable
-from router.config.values import Config, SetError, set_failed
+from router.config.values import Config, SetError, names_in, set_failed
 
 __all__ = [
     "BY_NAME",
@@ -58,5 +60,6 @@ __all__ = [
     "ValueRefused",
     "is_sensitive",
     "lookup",
+    "names_in",
     "set_failed",
 ]

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from actors.system.container import memory_bytes
 from actors.system.footprint import (
@@ -18,6 +17,9 @@ from actors.system.footprint import (
 from router.config.sizing import affordable_cpus, default_shards, memory_to_afford
 from router.config.values import Config
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 logger = logging.getLogger("shardis")
 
 
@@ -25,14 +27,14 @@ class TooLittleMemory(Exception):
     """The advice is 0, which would mean no limit."""
 
 
-def is_automatic(config: Config, changes: Mapping[str, Any] | None = None) -> bool:
+def is_automatic(config: Config, changes: ConfigValues | None = None) -> bool:
     """Return whether the server chooses `maxmemory` after `changes`. An explicit value wins."""
     changes = changes or {}
     is_on = changes.get("maxmemory-auto", config["maxmemory-auto"])
     return bool(is_on and not changes.get("maxmemory", config.requested("maxmemory")))
 
 
-def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: bool) -> int:
+def automatic_maxmemory(values: ConfigValues, limit: int, *, may_split: bool) -> int:
     """Return the advice for `limit` bytes of memory. Raises TooLittleMemory.
 
     With `may_split`, it leaves room for all the shards that `shards auto` may choose, so that a
@@ -40,7 +42,7 @@ def automatic_maxmemory(values: Mapping[str, Any], limit: int, *, may_split: boo
     the advice stays level until there is room for that shard too. A plain cache needs none.
     """
     # A replica evicts nothing, so its value must be the one that applies once it is promoted.
-    values = {**values, "replicaof": None}
+    values = {**values, "replicaof": ""}
     workers, features = values["io-workers"], feature_bytes(values)
     advice, most = 0, affordable_cpus(limit) if may_split else 1
     for cpus in range(1, most + 1):

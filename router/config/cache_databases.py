@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from protocol.settings.eviction import NO_EVICTION, OWN_POLICIES, REDIS_POLICIES, cache_databases
 from router.config.kinds import Rewritten, TextValue, ValueRefused
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 DIRECTIVE: Final = "cache-databases"
 POLICIES: Final = tuple(one for one in (*REDIS_POLICIES, *OWN_POLICIES) if one != NO_EVICTION)
@@ -37,7 +40,7 @@ class CacheDatabases(TextValue):
         return Rewritten.one(f"{name} {value}" if value else f'{name} ""', value != default)
 
 
-def cache_conflict(values: Mapping[str, Any]) -> str:
+def cache_conflict(values: ConfigValues) -> str:
     """Return why `cache-databases` cannot stand beside the other directives, or ""."""
     if not (numbers := cache_databases(values)):
         return ""

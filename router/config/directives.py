@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Flag, auto
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from protocol.settings.eviction import NO_EVICTION, OWN_POLICIES, REDIS_POLICIES
 from protocol.settings.words import text_of
@@ -61,6 +61,9 @@ from router.config.no_effect import (
     refuses,
 )
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import DirectiveName
+
 PROCESSES_MAX: Final = 1024
 WORKERS_MAX: Final = PROCESSES_MAX - 1
 """The maximum number of workers. The last worker index is reserved for the replicator."""
@@ -90,7 +93,7 @@ class Mark(Flag):
 class Directive:
     """The declaration of one config directive: its name, type of value (`kind`) and default."""
 
-    name: str
+    name: DirectiveName
     kind: Kind
     default: str
     marks: Mark

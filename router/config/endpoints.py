@@ -6,11 +6,14 @@ For example, `primary-port` must differ from `port`, and is not allowed in clust
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from router.config.kinds import Addresses, ValueRefused
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
 
 ENDPOINTS_MAX: Final = 64
 _ENDPOINT: Final = re.compile(r"(?:\[([\w:.]{2,64})\]|([\w.-]{1,255})):(\d{1,5})", re.ASCII)
@@ -54,11 +57,12 @@ def replacement_problem(old: str, new: str, running: Sequence[tuple[str, int]]) 
     return ""
 
 
-def availability_conflict(values: Mapping[str, Any]) -> str:
+def availability_conflict(values: ConfigValues) -> str:
     """Check `primary-port` and the sentinel directives for conflicts with other settings.
 
     Return an error message for the first conflict, or "" if there is none.
     """
+    name: DirectiveName
     for name in ("primary-port", "sentinel-group"):
         if values[name] and values["cluster-enabled"]:
             return f"{name} is not allowed in cluster mode"

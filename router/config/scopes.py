@@ -5,21 +5,24 @@ The scope of a single directive is declared in its row in directives.py.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from router.config.directives import DIRECTIVES, Mark
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import DirectiveName
 
-def _marked(mark: Mark) -> frozenset[str]:
+
+def _marked(mark: Mark) -> frozenset[DirectiveName]:
     return frozenset(one.name for one in DIRECTIVES if mark in one.marks)
 
 
 SHARED: Final = _marked(Mark.SHARED)
 LOCAL: Final = _marked(Mark.LOCAL)
 
-LOGIN: Final = ("masteruser", "masterauth")
+LOGIN: Final[tuple[DirectiveName, ...]] = ("masteruser", "masterauth")
 """The replication credentials. They are shared as a pair, and only if they match an ACL user."""
-EXCLUSIVE: Final = (
+EXCLUSIVE: Final[tuple[tuple[DirectiveName, DirectiveName], ...]] = (
     ("cache-databases", "maxmemory-policy"),
     ("min-sync-replicas", "replica-read-only"),
     ("maxmemory-auto", "maxmemory"),

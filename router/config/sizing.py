@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.container import memory_bytes, processors
 from actors.system.footprint import BURST_BYTES, process_bytes
 from protocol.settings.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 AUTO: Final = "auto"
 SHARD_CPU_SHARE: Final = 1 / 3
@@ -122,3 +125,9 @@ def record_shard_count(config: Config, count: int) -> None:
         config.commit({"shards": count})
     else:
         config.derive("shards", count)
+
+
+def asks_for_auto(changes: ConfigValues) -> bool:
+    """Whether a CONFIG SET has `shards auto`. Only until it is staged can `shards` be that word."""
+    requested: object = changes.get("shards")
+    return requested == AUTO

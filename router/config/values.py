@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, KeysView, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from protocol.errors import LOADING
 from protocol.modules import MODULES
@@ -45,16 +45,30 @@ from router.config.rewriter import (
     unloadable,
 )
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
+
 WRONG_NUMBER = "wrong number of arguments"
 NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"
 NEEDS_READ_ONLY = "min-sync-replicas requires replica-read-only yes"
-BUS_PROTECTION = "cluster-bus-port-protected-mode"
+BUS_PROTECTION: Final = "cluster-bus-port-protected-mode"
 BUS_NEEDS_TLS = f"{BUS_PROTECTION} requires tls-cluster yes, which authenticates the cluster bus"
-LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
+LINK_DIRECTIVES: Final[frozenset[DirectiveName]] = frozenset(
+    {"replicaof", "masteruser", "masterauth", "tls-replication"}
+)
 
 
 class SetError(Exception):
     """CONFIG SET failed. `args[0]` is the error reply without the leading dash."""
+
+
+def _no_values() -> ConfigValues:
+    return {}
+
+
+def names_in(values: ConfigValues) -> KeysView[DirectiveName]:
+    """Return the keys of `values`, typed as the names of directives."""
+    return cast("KeysView[DirectiveName]", values.keys())
 
 
 @dataclass(slots=True)
@@ -66,18 +80,20 @@ class Config:
     """
 
     file: str = ""  # absolute path of the configuration file, or ""
-    values: dict[str, Any] = field(default_factory=dict)
+    values: ConfigValues = field(default_factory=_no_values)
     accepted: list[str] = field(default_factory=list)  # directives that are set, but ignored
     remarks: list[str] = field(default_factory=list)  # messages to log at startup
     # The arguments of each `user` and `rename-command` line, as those set no value.
     lines: dict[str, list[list[str]]] = field(default_factory=dict)
-    derived: dict[str, Any] = field(default_factory=dict)  # configured values that `derive` hid
-    given: set[str] = field(default_factory=set)  # directives that were loaded, or set later
+    derived: ConfigValues = field(default_factory=_no_values)  # the values that `derive` hid
+    given: set[DirectiveName] = field(
+        default_factory=set
+    )  # directives that were loaded, or set later
     files: list[str] = field(default_factory=list)  # every file read, includes too
-    options: set[str] = field(default_factory=set)  # directives set on the command line
+    options: set[DirectiveName] = field(default_factory=set)  # directives set on the command line
     module_options: set[str] = field(default_factory=set)  # directives set by `loadmodule` args
-    changed: set[str] = field(default_factory=set)  # directives set at run time
-    loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
+    changed: set[DirectiveName] = field(default_factory=set)  # directives set at run time
+    loaded: ConfigValues = field(default_factory=_no_values)  # as last loaded or rewritten
     opens_log: bool = True  # whether `load` validates `logfile` by opening or creating it
     start_directory: str = ""  # the working directory before any `dir` line
     has_relative_dir: bool = False  # in the last `dir` line
@@ -90,22 +106,31 @@ class Config:
             if directive.name not in self.values:
                 self.values[directive.name] = directive.default_value()
 
-    def __getitem__(self, name: str) -> Any:
+    def __getitem__(self, name: DirectiveName) -> Any:
+        """Return the value in effect. scripts/mypy_settings.py gives mypy its exact type."""
         return self.values[name]
 
-    def snapshot(self) -> dict[str, Any]:
+    def snapshot(self) -> ConfigValues:
         """Return a copy of all values, for a new child process."""
-        return dict(self.values)
+        return self.values.copy()
 
-    def derive(self, name: str, value: Any) -> None:
+    def derive(self, name: DirectiveName, value: Any) -> None:
         """Override the value in effect for the directive `name`.
 
         CONFIG REWRITE still writes the value that was configured.
         """
-        self.derived.setdefault(name, self.values[name])
+        self.derived.setdefault(name, self[name])
         self.values[name] = value
 
-    def requested(self, name: str) -> Any:
+    def subset(self, names: Iterable[DirectiveName]) -> ConfigValues:
+        """Return the values in effect of these directives."""
+        return cast("ConfigValues", {name: self.values[name] for name in names})
+
+    def requested_values(self, names: Iterable[DirectiveName]) -> ConfigValues:
+        """Return the values of these directives as configured."""
+        return cast("ConfigValues", {name: self.requested(name) for name in names})
+
+    def requested(self, name: DirectiveName) -> Any:
         """Return a directive's value as configured, even if the server has overridden it.
 
         For example, this returns "auto" rather than the value that `derive` put in its place.
@@ -295,7 +320,7 @@ class Config:
         *,
         upgrading: bool = False,
         inherited: bool = False,
-    ) -> dict[str, Any]:
+    ) -> ConfigValues:
         """Validate the (name, value) `pairs` of a CONFIG SET, and return the parsed values by name.
 
         Nothing is changed. `local` means that the client is on this machine, and `loading` that the
@@ -334,7 +359,7 @@ class Config:
             if name in chosen:
                 raise set_failed(shown, "duplicate parameter")
             chosen[name] = directive, text_of(raw_value)
-        changes: dict[str, Any] = {}
+        changes: ConfigValues = {}
         for name, (directive, text) in chosen.items():
             kind = directive.kind
             # Enforce Redis 7.4's narrower ranges, but not on a value that is already in use.
@@ -369,23 +394,24 @@ class Config:
             changes["replica-read-only"] = True  # no client can be told, so keep the guarantee
         return changes
 
-    def commit(self, changes: dict[str, Any]) -> None:
+    def commit(self, changes: ConfigValues) -> None:
         """Store the values that `prepare` returned, and change directory if they include `dir`.
 
         This affects only the calling process. On SetError, nothing has changed.
         """
-        for name, value in changes.items():
+        names = names_in(changes)
+        for name in names:
             if isinstance(BY_NAME[name].kind, Directory):
                 try:
-                    _enter(value)
+                    _enter(str(changes[name]))
                 except ValueRefused as error:
                     raise set_failed(name, str(error)) from None
         if changes.get("replicaof", self["replicaof"]) != self["replicaof"]:
             self.has_temporary_link = False
         self.values.update(changes)
-        self.given.update(changes)
-        self.changed.update(changes)
-        for name in changes:
+        self.given.update(names)
+        self.changed.update(names)
+        for name in names:
             self.derived.pop(name, None)
 
     def commit_valid(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
@@ -445,16 +471,17 @@ class Config:
         trial = self.try_loading(text)
         check_users(trial, external)
         replace_file(self.file, bytes_of(text))
-        self.loaded |= {name: trial[name] for name in trial.values.keys() - self.options - skipped}
+        for name in names_in(trial.values) - self.options - skipped:
+            self.loaded[name] = trial[name]
 
-    def _overridden(self, old: str, trial: Config) -> set[str]:
+    def _overridden(self, old: str, trial: Config) -> set[DirectiveName]:
         """Return the directives whose values a rewrite of the file `old` would lose to an include.
 
         `trial` is what the rewritten file loads. An edit of an included file that has yet to be
         loaded does not count, unless that directive was also changed at run time. Raises OSError if
         an invalid value in `old` makes it impossible to tell.
         """
-        names = self.values if has_include(old) else ()
+        names = names_in(self.values) if has_include(old) else ()
         lost = {name for name in names if trial[name] != self.requested(name)}
         if lost - self.changed:
             try:
@@ -470,7 +497,7 @@ class Config:
         """Write `replicaof` to the config file, and leave the other lines alone. Raises OSError."""
         if self.has_temporary_link:
             return
-        name = "replicaof"
+        name: Final = "replicaof"
         lines = BY_NAME[name].kind.rewrite(name, self.requested(name), "")
         text = rewritten(present_text(self.file), [(name, lines)], keeps_unknown=True)
         if has_include(text):  # not `try_loading`: the file may be meant for the next release
@@ -495,7 +522,7 @@ def set_failed(name: str, reason: str) -> SetError:
     return SetError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 
 
-def _exposes_protected_bus(values: dict[str, Any]) -> bool:
+def _exposes_protected_bus(values: ConfigValues) -> bool:
     return is_cluster_node(values) and values[BUS_PROTECTION] and not values["tls-cluster"]
 
 

@@ -89,6 +89,7 @@ from sessions.cluster.messages import BOOT_VIEW
 from sessions.net.tls_reload import CertificateWatcher
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from router.control.bus.bus import Bus
     from router.control.group.membership.elections import Elections
     from router.control.group.membership.member import Member
@@ -355,7 +356,7 @@ class Assembly(Components):
 
     # Callbacks
 
-    def _boot_settings(self) -> dict[str, Any]:
+    def _boot_settings(self) -> ConfigValues:
         """Return the configuration and router state that a child process gets when it is forked."""
         rewriter, files = self.rewriter, self.saver.files
         return {

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
 from actors.system.container import has_memory_limit, memory_bytes
-from router.config import Config, set_failed
+from router.config import Config, names_in, set_failed
 from router.config.auto_memory import (
     TooLittleMemory,
     automatic_maxmemory,
     is_automatic,
     log_automatic_maxmemory,
 )
-from router.config.sizing import AUTO
+from router.config.sizing import asks_for_auto
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.fanout import Fanout
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
+
 CHECK_SECONDS: Final = 1.0
-CAUSES: Final = frozenset({"maxmemory-auto", "maxmemory", "memory-limit"})
-PROCESSES: Final = frozenset({"shards", "io-workers", "dashboard-port"})
+CAUSES: Final[frozenset[DirectiveName]] = frozenset({"maxmemory-auto", "maxmemory", "memory-limit"})
+PROCESSES: Final[frozenset[DirectiveName]] = frozenset({"shards", "io-workers", "dashboard-port"})
 
 logger = logging.getLogger("shardis")
 
@@ -44,15 +47,18 @@ class AutoMaxmemory:
         self._last: int = config["maxmemory"]  # the last usable advice
         self._problem = ""
 
-    def check(self, changes: Mapping[str, Any]) -> None:
+    def check(self, changes: ConfigValues) -> None:
         """Raise SetError if a CONFIG SET would leave an automatic `maxmemory` no room for data."""
-        causes = changes.keys() & (CAUSES | PROCESSES)
+        causes = names_in(changes) & (CAUSES | PROCESSES)
         if not (causes and is_automatic(self._config, changes)):
             return
         limit = changes.get("memory-limit") or memory_bytes()
-        counts = {name: changes[name] for name in causes & PROCESSES if changes[name] != AUTO}
-        may_split = changes["shards"] == AUTO if "shards" in changes else self._may_split()
-        values = {**self._config.values, **counts}
+        may_split = asks_for_auto(changes) if "shards" in changes else self._may_split()
+        values = self._config.snapshot()
+        for name in causes & PROCESSES:
+            values[name] = changes[name]
+        if asks_for_auto(changes):
+            values["shards"] = self._config["shards"]
         try:
             wanted = automatic_maxmemory(values, limit, may_split=may_split)
         except TooLittleMemory as error:
@@ -65,7 +71,7 @@ class AutoMaxmemory:
                 "MB of data cannot be evicted. Provide more memory first",
             )
 
-    def resolve(self, changes: Mapping[str, Any]) -> dict[str, int]:
+    def resolve(self, changes: ConfigValues) -> ConfigValues:
         """Update `maxmemory` after `changes` were committed. Return it if it had to change."""
         if changes.keys() & CAUSES:
             self._limit, self._was_limited = memory_bytes(), has_memory_limit()

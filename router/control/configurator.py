@@ -8,7 +8,7 @@ import copy
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Literal
 
 from actors.ipc.messages import Caller
 from actors.system.descriptors import fit_maxclients
@@ -24,7 +24,7 @@ from router.config import Config, SetError, set_failed
 from router.config.directives import lookup
 from router.config.endpoints import replacement_problem
 from router.config.scopes import SHARED
-from router.config.sizing import AUTO, record_shard_count
+from router.config.sizing import asks_for_auto, record_shard_count
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
@@ -49,6 +49,7 @@ from sessions.net.tls_context import TlsError
 from sessions.stats.slowlog import DIRECTIVES
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from router.control.auto_maxmemory import AutoMaxmemory
     from router.control.bus.bus import Bus
     from router.control.group.membership.member import Member
@@ -192,7 +193,7 @@ class Configurator:
         async with self.scheduler.run(Operation.CONFIGURE):
             # Reapply the current value, but skip `config.commit`. That would mark the directive as
             # changed at run time, and an upgrade would pass it on to the new version.
-            same = {"tls-cert-file": self.config["tls-cert-file"]}
+            same = self.config.subset(["tls-cert-file"])
             try:
                 if self.bus is not None:
                     self.bus.check(same)
@@ -228,11 +229,11 @@ class Configurator:
         This is O(keys), so it must not hold up changes of other directives.
         """
         if _names_shards(pairs):
-            count = self._check(pairs, local, in_exec).get("shards", AUTO)
+            changes = self._check(pairs, local, in_exec)
             try:
-                if count not in (AUTO, self.config["shards"]):
-                    await self.resizer.admit(count)
-                    return int(count)
+                if not asks_for_auto(changes) and changes["shards"] != self.config["shards"]:
+                    await self.resizer.admit(changes["shards"])
+                    return changes["shards"]
             except ResizeError as error:
                 raise set_failed("shards", str(error)) from None
         return 0
@@ -244,7 +245,7 @@ class Configurator:
         in_exec: bool,
         *,
         inherited: bool = False,
-    ) -> dict[str, Any]:
+    ) -> ConfigValues:
         """Validate a CONFIG SET and return the new values by directive. Raises SetError.
 
         `local` means that the client is on this machine, and `in_exec` that it is running an EXEC.
@@ -257,7 +258,10 @@ class Configurator:
         check_worker_count(self.supervisor, changes, in_exec, auto=auto, config=self.config)
         self.resizer.check(changes, in_exec)
         self.auto_maxmemory.check(changes)
-        for name in changes.keys() & {"sentinel-addresses", "sentinel-servers"}:
+        name: Literal["sentinel-addresses", "sentinel-servers"]
+        for name in ("sentinel-addresses", "sentinel-servers"):
+            if name not in changes:
+                continue
             running = self.member.roster.running if self.member else []
             if problem := replacement_problem(self.config[name], changes[name], running):
                 raise set_failed(name, problem)
@@ -266,7 +270,7 @@ class Configurator:
         return changes
 
     async def _change(
-        self, changes: dict[str, Any], in_exec: bool, keeps_users: bool = False
+        self, changes: ConfigValues, in_exec: bool, keeps_users: bool = False
     ) -> None:
         moves_files = not changes.keys().isdisjoint(("appendonly", "dir"))
         disables_aof = not changes.get("appendonly", True)
@@ -280,7 +284,7 @@ class Configurator:
                 "Crash recovery still needs the AOF. Retry once all processes are up.",
             )
         shards = self.config["shards"]
-        if turns_auto := changes.get("shards") == AUTO:
+        if turns_auto := asks_for_auto(changes):
             changes["shards"] = shards
         fit_maxclients(changes, self.config.values)
         staged = self.endpoint.stage(changes)
@@ -303,7 +307,7 @@ class Configurator:
         self.endpoint.commit(staged)
         if self.bus is not None:
             self.bus.configure(changes)
-        self.stats.monitor.apply({name: self.config[name] for name in DIRECTIVES})
+        self.stats.monitor.apply(self.config.subset(DIRECTIVES))
         if "requirepass" in changes and not keeps_users:
             if rules := self.users.shared_rules(DEFAULT_USER):
                 self.acl.set_user(DEFAULT_USER, rules)
@@ -331,7 +335,7 @@ class Configurator:
         if switched and changes["appendonly"]:
             await self._begin_log(in_exec)
 
-    def _claim_directory(self, changes: dict[str, Any]) -> None:
+    def _claim_directory(self, changes: ConfigValues) -> None:
         try:
             self.rewriter.place.claim_for(changes)
         except DirectoryInUse as error:
@@ -356,7 +360,7 @@ class Configurator:
             await self.moves.ownership.keep_map()
             await self.rewriter.begin_log(in_exec)
         except MoveError, SaveError:
-            off = {"appendonly": False}
+            off: ConfigValues = {"appendonly": False}
             self.rewriter.switched(False)
             self.config.commit(off)
             await self.fanout.broadcast({"op": "config", "changes": off})

@@ -9,12 +9,15 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.messages import ToRouter
 from router.control.components import Components
 from router.control.program import Program
 from router.control.supervisor.child import Child
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 STATS_ONLY: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
 """Frequent requests that change nothing but statistics."""
@@ -34,7 +37,7 @@ class Publisher:
         self._sections = None if program.info_sections is None else program.info_sections(parts)
         self._parts = parts
         self._board = parts.supervisor.plan.status_board
-        self._values: dict[str, Any] = {}
+        self._values: ConfigValues = {}
         self._role: object = None
         self._state: object = None
 

@@ -261,7 +261,7 @@ async def _stop(server: Assembly) -> int:
 
 def stuck_timeouts(config: Config) -> dict[str, int]:
     """Return, by role, the seconds after which a stuck process is killed; 0 means never."""
-    seconds = {role: int(config[f"{role}-stuck-timeout"]) for role in ("worker", "shard")}
+    seconds = {"worker": config["worker-stuck-timeout"], "shard": config["shard-stuck-timeout"]}
     if config["sentinel-group"] and not config["replicaof"]:
         return {**seconds, "replicator": min(seconds["worker"], STUCK_REPLICATOR_SECONDS)}
     return {**seconds, "replicator": seconds["worker"]}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import Any
+from typing import TYPE_CHECKING
 
 from actors.ipc.pressure import PRESSURE
 from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
@@ -17,6 +17,9 @@ from router.control.process.dashboard import Dashboard
 from router.control.process.oom import OomScore
 from router.control.process.titles import TemplateError, expand, name_router
 from router.control.supervisor.supervisor import Supervisor
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 
 class RouterSettings:
@@ -36,11 +39,11 @@ class RouterSettings:
             with contextlib.suppress(OSError):  # already logged
                 self.adjust_oom_score(self._config.values)
 
-    def apply(self, changes: dict[str, Any]) -> None:
+    def apply(self, changes: ConfigValues) -> None:
         """Apply the directives in `changes` to the router, all or none. Raises SetError."""
         causes = [name for name in changes if name in DESCRIPTORS]
         if causes:
-            settings = {**self._config.values, **changes}
+            settings: ConfigValues = {**self._config.values, **changes}
             allowed = allow_clients(settings["maxclients"], settings)
             if settings["maxclients"] > allowed:
                 raise set_failed(
@@ -74,7 +77,7 @@ class RouterSettings:
         if "memory-limit" in changes:
             PRESSURE.set_stated_limit(changes["memory-limit"])
 
-    def adjust_oom_score(self, values: dict[str, Any]) -> None:
+    def adjust_oom_score(self, values: ConfigValues) -> None:
         """Set the OOM score of all processes from the directives in `values`.
 
         On failure, log the error and raise OSError.

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from actors.ipc.boot import REPLICATOR, Topology, coordinator
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -52,6 +52,9 @@ from sessions.stats.disconnections import close_for_output
 from shards.modules.timeseries.query_commands import LONG_IF, is_small_with_latest
 from shards.series_tables.links import needs_plan
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 INTERPRETER_BYTES_MAX = 1 << 30
 """The memory limit of one Lua interpreter."""
 SLOW_CLIENTS_MAX = 1024
@@ -83,13 +86,13 @@ class Host(Barriers):
         self,
         table: NativeTable,
         shard_count: int,
-        settings: dict[str, Any],
+        settings: ConfigValues,
         loop: asyncio.AbstractEventLoop,
         dispatcher: WorkerDispatcher | None = None,
     ) -> None:
         self.native_table = table
         self.table = table.table
-        self.settings = dict(settings)
+        self.settings = settings.copy()
         self.databases = int(settings["databases"])
         super().__init__(loop)
         self.dispatcher = dispatcher or WorkerDispatcher(table, shard_count)

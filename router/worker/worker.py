@@ -13,7 +13,7 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import uvloop
 import zmq
@@ -74,6 +74,7 @@ from shards.modules.search.index.settings import SEARCH
 from shards.series_tables.link_windows import join_windows
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from router.worker.primary_port.port import PrimaryPort
 
 GARBAGE_INTERVAL_SECONDS = 5.0
@@ -211,7 +212,7 @@ class Worker(Host):
         self._apply(self.settings)
         self.clients.set_pause(*self.settings.pop("client-pause", ("", 0.0)))
         self.clients.hold(self.settings.pop("held-slots", None))
-        refusals = self.settings.pop("refusals", NO_REFUSALS)
+        refusals: Any = self.settings.pop("refusals", NO_REFUSALS)
         if self.guard is not None:
             self.guard.order(refusals)
         self.boot.health.keep_beating(self.boot.index, self.loop, self._refresh_guard)
@@ -220,6 +221,7 @@ class Worker(Host):
         self.dispatcher.renames = use_renames(self.native_table, self.settings.pop("renames"))
         self.install(self.boot.topology)
         self.set_open_slots(self.settings.pop("open-slots", ()))
+        name: Literal["dropped-slots", "log-place", "saved-in"]
         for name in ("dropped-slots", "log-place", "saved-in"):  # only shards use these
             self.settings.pop(name, None)
         # Listen before connecting to the router, which may send new listeners.
@@ -445,7 +447,7 @@ class Worker(Host):
             return []
         return sorted({str(entry[4][0]) for entry in found}, key=lambda ip: (":" in ip, ip))
 
-    def _apply(self, changes: dict[str, Any]) -> None:
+    def _apply(self, changes: ConfigValues) -> None:
         self.settings.update(changes)
         self._refresh_guard()
         SEARCH.update(changes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import asdict
 from itertools import zip_longest
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 from actors.system.diagnosis import apply_diagnosis
 from protocol.glob import match
@@ -26,6 +26,9 @@ from sentinel.core.model import Group
 from sentinel.core.settings import field_of
 from sentinel.core.state import State
 from sentinel.runtime.service import Service
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 SCRIPTS_DENIED: Final = (
     "Reconfiguration of scripts path is denied for security reasons. Check the "
@@ -107,7 +110,7 @@ async def config(service: Service, caller: Caller, args: list[bytes], reply: Rep
     changes = _parse_changes(args[3:])
     for name, value in changes.items():
         setattr(state.settings, field_of(name), value)
-    apply_diagnosis(changes)
+    apply_diagnosis(cast("ConfigValues", changes))  # `loglevel` is among them
     if changes.keys() & {"sentinel-user", "sentinel-pass"}:
         for endpoint in state.endpoints.values():
             endpoint.link.close()

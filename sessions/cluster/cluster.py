@@ -13,15 +13,16 @@ Each process has its own copy of the topology, in a `Cluster`.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 from protocol.errors import CROSS_SLOT, SLOT_UNSERVED, CommandError
 from protocol.slots import SLOTS, key_slot
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
+    from protocol.settings.typed import ConfigValues
 
 BUS_PORT_DISTANCE: Final = 10000
 PORT_MAX: Final = 65535
@@ -62,7 +63,7 @@ class Cluster:
     def __init__(
         self,
         nodes: Sequence[Sequence[Any]],
-        settings: Mapping[str, Any],
+        settings: ConfigValues,
         *,
         myself: int = 0,
         is_node: bool = False,
@@ -81,7 +82,7 @@ class Cluster:
         self.open: list[tuple[int, int, bool]] = []
 
     @classmethod
-    def of_server(cls, settings: Mapping[str, Any]) -> Cluster:
+    def of_server(cls, settings: ConfigValues) -> Cluster:
         """Create a Cluster without nodes, for `cluster-member server`.
 
         In that mode the whole server is one node, and the cluster bus process keeps the topology.
@@ -192,9 +193,12 @@ class Cluster:
                 return str(address)
         return LOOPBACK
 
-    def port(self, node: int, directive: str = "port") -> int:
-        """Return a node's announced port, or 0 if none. `directive` is "port" or "tls-port"."""
-        announced = int(self.settings[f"cluster-announce-{directive}"] or self.settings[directive])
+    def port(self, node: int, directive: Literal["port", "tls-port"] = "port") -> int:
+        """Return a node's announced port, or 0 if none."""
+        if directive == "port":
+            announced = self.settings["cluster-announce-port"] or self.settings["port"]
+        else:
+            announced = self.settings["cluster-announce-tls-port"] or self.settings["tls-port"]
         return announced and announced + self._port_offset(node)
 
     def port_for(self, node: int, reached: Reached) -> int:

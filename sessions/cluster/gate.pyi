@@ -1,7 +1,8 @@
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, final
+from collections.abc import Callable, Iterable
+from typing import final
 
 from actors.ipc.page import SharedPage
+from protocol.settings.typed import ConfigValues
 from protocol.table import NativeTable
 from sessions.cluster.routes import Request, Routes
 from sessions.cluster.shared_view import SharedView
@@ -13,7 +14,7 @@ class Gate:
     exists: Callable[[bytes], bool] | None
     declares_writes: Callable[[list[bytes]], bool] | None
     def __init__(
-        self, table: NativeTable, page: SharedPage, shared: SharedView, settings: Mapping[str, Any]
+        self, table: NativeTable, page: SharedPage, shared: SharedView, settings: ConfigValues
     ) -> None: ...
     @property
     def routes(self) -> Routes: ...

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_UNSERVED, TRY_AGAIN
 from protocol.slots import SLOTS, key_slot
 from protocol.version import REPORTED
 from sessions.cluster.view import UNASSIGNED, ClusterView, NodeView, owner_code
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 COMPARED_SLOTS: Final = 256
 """Views are compared in blocks of this many slots, because usually few slots have changed."""
@@ -77,7 +80,7 @@ class Routes:
     `view` is that snapshot, and never changes. `settings` is the live configuration.
     """
 
-    def __init__(self, view: ClusterView, settings: Mapping[str, Any]) -> None:
+    def __init__(self, view: ClusterView, settings: ConfigValues) -> None:
         self.view = view
         self.settings = settings
         self.migrating = dict(view.migrating)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
@@ -92,7 +92,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
             case b"primary-port" if port := session.settings.get("primary-port"):
                 if value.lower() != (b"tls" if session.settings["tls-port"] else b"tcp"):
                     raise CommandError(b"ERR primary-port needs tls-port on all servers or on none")
-                reply.integer(cast("int", session.settings["primary-announce-port"] or port))
+                reply.integer(session.settings["primary-announce-port"] or port)
                 return
             case b"relay-id" if session.settings.get("primary-port"):
                 if not RELAY_ID.fullmatch(value):
@@ -102,7 +102,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 if session.permissions.verdict([b"PSYNC", b"?", b"-1"])[0] != PERMITTED:
                     raise CommandError(b"NOPERM REPLCONF shape needs permission for PSYNC")
                 reply.array(2)
-                reply.integer(cast("int", session.settings.get("shards", 1)))
+                reply.integer(session.settings.get("shards", 1))
                 reply.bulk(active_groups().encode().encode())
                 return
             case b"rdb-only":

@@ -4,6 +4,7 @@ from typing import Any, Protocol, final, type_check_only
 from actors.ipc.page import SharedPage
 from protocol.commands import CommandTable
 from protocol.reply import Reply
+from protocol.settings.typed import ConfigValues
 from protocol.table import NativeTable
 from sessions.acl.accounts import Accounts
 from sessions.acl.permissions import Permissions
@@ -92,7 +93,7 @@ class Session:
     @property
     def databases(self) -> int: ...
     @property
-    def settings(self) -> dict[str, object]: ...  # live configuration, by directive name
+    def settings(self) -> ConfigValues: ...  # live configuration, by directive name
     @property
     def cluster(self) -> Cluster | None: ...  # None: cluster mode is off
     def close_after_reply(self) -> None: ...

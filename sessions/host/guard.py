@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from actors.ipc.health import Health
 from actors.ipc.messages import Refuse
@@ -24,6 +24,9 @@ from sessions.host.clients import sessions_of
 from sessions.host.holding import Holding
 from sessions.net.held import SENTINEL_CHANNEL
 from sessions.net.reactor import Reactor
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 NO_REFUSALS: Final = {"loading": False, "writes": b""}
 LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
@@ -80,7 +83,7 @@ class Guard:
     def __init__(
         self,
         health: Health,
-        settings: Mapping[str, Any],
+        settings: ConfigValues,
         scripts: Scripts,
         reactor: Reactor | None,  # None in a process that accepts no clients
         holding: Holding | None = None,  # can refuse commands too, for min-sync-replicas

@@ -8,13 +8,14 @@ confirmations arrive through actors/ipc/confirmations.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
 from sessions.net.held import HeldReplies
 
 if TYPE_CHECKING:
     from actors.ipc.health import Health
+    from protocol.settings.typed import ConfigValues
     from sessions.host.barriers import Barriers
 
 WATCH_SECONDS: Final = 0.05
@@ -30,9 +31,7 @@ class Holding:
     `worker` is the worker's index, and `settings` is the live configuration.
     """
 
-    def __init__(
-        self, host: Barriers, health: Health, worker: int, settings: Mapping[str, Any]
-    ) -> None:
+    def __init__(self, host: Barriers, health: Health, worker: int, settings: ConfigValues) -> None:
         self._host = host
         self._health = health
         self._faults = health.faults

@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,6 +23,7 @@ from actors.system.descriptors import has_reserve
 from sessions.net.reserve import Reserve
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from sessions.acl.accounts import Accounts
     from sessions.core.session import Session
 
@@ -58,7 +59,7 @@ class Admission:
 
     def __init__(
         self,
-        settings: Mapping[str, Any],
+        settings: ConfigValues,
         connect: Callable[[], int],
         disconnect: Callable[[], None],
         next_client_id: Callable[[], int],

@@ -10,8 +10,8 @@ import asyncio
 import math
 import socket
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.listening import Listener, receive_listeners
 from actors.ipc.pressure import PRESSURE, Level
@@ -26,6 +26,9 @@ from sessions.net.client_memory import ClientMemory
 from sessions.net.reactor import Reactor
 from sessions.net.tls_acceptor import TlsAcceptor
 from sessions.stats.disconnections import DISCONNECTIONS
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 AMPLE_BYTES: Final = 256 << 20
 """With more room before a shortage, sockets take as much unsent output as the kernel allows."""
@@ -65,7 +68,7 @@ class Connections:
         dispatcher: Dispatcher,
         reactor: Reactor,
         admission: Admission,
-        settings: Mapping[str, Any],
+        settings: ConfigValues,
         loop: asyncio.AbstractEventLoop,
         schedule_flush: Callable[[], None],
     ) -> None:
@@ -112,7 +115,7 @@ class Connections:
 
     # Configuration
 
-    def apply(self, changes: Mapping[str, Any]) -> None:
+    def apply(self, changes: ConfigValues) -> None:
         """Apply changed directives. `settings` already has the new values."""
         settings, dispatcher = self.settings, self.dispatcher
         dispatcher.set_limits(
@@ -132,7 +135,7 @@ class Connections:
             limit = memory * -limit // 100
         return max(limit, CLIENT_LIMIT_MIN) if limit else 0
 
-    def apply_tls(self, changes: Mapping[str, Any]) -> None:
+    def apply_tls(self, changes: ConfigValues) -> None:
         """Rebuild the TLS context for new connections, if it is missing or `changes` affects it."""
         if not self.settings["tls-port"]:
             self.tls.context, self._retry_tls_at = None, math.inf

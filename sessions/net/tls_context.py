@@ -19,8 +19,10 @@ import logging
 import os
 import ssl
 import warnings
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
 
 PROTOCOLS: Final = {
     "tlsv1": ssl.TLSVersion.TLSv1,
@@ -40,7 +42,7 @@ CLIENT_CERTIFICATES: Final = {
     "optional": ssl.CERT_OPTIONAL,
     "yes": ssl.CERT_REQUIRED,
 }
-DIRECTIVES: Final = frozenset(
+DIRECTIVES: Final[frozenset[DirectiveName]] = frozenset(
     {
         "tls-auth-clients",
         "tls-ca-cert-dir",
@@ -63,7 +65,6 @@ certificates from the same paths.
 """
 
 logger = logging.getLogger("shardis")
-Settings = Mapping[str, Any]
 _last_outgoing: dict[tuple[Any, ...], ssl.SSLContext] = {}  # TLS directives -> last good context
 
 
@@ -71,7 +72,7 @@ class TlsError(Exception):
     """The TLS directives are invalid. The reason has been logged."""
 
 
-def server_context(settings: Settings) -> ssl.SSLContext:
+def server_context(settings: ConfigValues) -> ssl.SSLContext:
     """Build the context for incoming connections. Raises TlsError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _configure(context, settings, CLIENT_CERTIFICATES[settings["tls-auth-clients"]])
@@ -89,21 +90,31 @@ def server_context(settings: Settings) -> ssl.SSLContext:
     return context
 
 
-def client_context(settings: Settings) -> ssl.SSLContext:
+def as_client(settings: ConfigValues) -> ConfigValues:
+    """Return the settings with any client certificate in place of the server's."""
+    if not settings["tls-client-cert-file"]:
+        return settings
+    return {
+        **settings,
+        "tls-cert-file": settings["tls-client-cert-file"],
+        "tls-key-file": settings["tls-client-key-file"],
+        "tls-key-file-pass": settings["tls-client-key-file-pass"],
+    }
+
+
+def client_context(settings: ConfigValues) -> ssl.SSLContext:
     """Build the context for outgoing connections. Raises TlsError.
 
     As in Redis, the peer's certificate is verified against the CA, but its hostname is not.
     """
-    if settings["tls-client-cert-file"]:
-        names = ("cert-file", "key-file", "key-file-pass")
-        settings = {**settings, **{f"tls-{name}": settings[f"tls-client-{name}"] for name in names}}
+    settings = as_client(settings)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     _configure(context, settings, ssl.CERT_REQUIRED)
     return context
 
 
-def outgoing_context(settings: Settings) -> ssl.SSLContext:
+def outgoing_context(settings: ConfigValues) -> ssl.SSLContext:
     """Build a TLS context for outgoing connections from the current certificate files.
 
     If the files have become invalid, return the last good context for the same settings. Raises
@@ -121,7 +132,7 @@ def outgoing_context(settings: Settings) -> ssl.SSLContext:
     return context
 
 
-def migration_context(settings: Settings) -> ssl.SSLContext | None:
+def migration_context(settings: ConfigValues) -> ssl.SSLContext | None:
     """Return the context for a MIGRATE connection, or None for plain TCP. Raises OSError."""
     try:
         return outgoing_context(settings) if settings["tls-cluster"] else None
@@ -129,7 +140,7 @@ def migration_context(settings: Settings) -> ssl.SSLContext | None:
         raise OSError(str(error)) from None
 
 
-def _configure(context: ssl.SSLContext, settings: Settings, verify: ssl.VerifyMode) -> None:
+def _configure(context: ssl.SSLContext, settings: ConfigValues, verify: ssl.VerifyMode) -> None:
     if not settings["tls-cert-file"]:
         raise _refused("No tls-cert-file configured!")
     if not settings["tls-key-file"]:
@@ -177,7 +188,7 @@ def _set_protocols(context: ssl.SSLContext, text: str) -> None:
                 context.options |= switch
 
 
-def _load_certificate(context: ssl.SSLContext, settings: Settings) -> None:
+def _load_certificate(context: ssl.SSLContext, settings: ConfigValues) -> None:
     certificate, key = settings["tls-cert-file"], settings["tls-key-file"]
     password: str = settings["tls-key-file-pass"]
     try:
@@ -191,7 +202,7 @@ def _load_certificate(context: ssl.SSLContext, settings: Settings) -> None:
         raise _refused(message) from None
 
 
-def _set_ciphers(context: ssl.SSLContext, settings: Settings) -> None:
+def _set_ciphers(context: ssl.SSLContext, settings: ConfigValues) -> None:
     try:
         # Use OpenSSL's default list, as redis-server does. Python's is more restrictive.
         context.set_ciphers(settings["tls-ciphers"] or "DEFAULT")

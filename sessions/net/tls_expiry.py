@@ -7,9 +7,11 @@ import contextlib
 import re
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sessions.net.tls_context import Settings
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 
 CA_FILE: Final = "tls-ca-cert-file"
 OWN_FILES: Final = ("tls-cert-file", "tls-client-cert-file")
@@ -29,7 +31,7 @@ class Certificate(NamedTuple):
     expiry: Expiry
 
 
-def expiry_times(settings: Settings) -> dict[str, Expiry]:
+def expiry_times(settings: ConfigValues) -> dict[str, Expiry]:
     """Return when each readable certificate file stops being valid, by directive.
 
     An issuer gets at least the lifetime of the certificate that depends on it, since no renewal of

@@ -13,11 +13,14 @@ import contextlib
 import logging
 import os
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import DiskQueue
-from sessions.net.tls_context import Settings, TlsError
+from sessions.net.tls_context import TlsError
 from sessions.net.tls_expiry import expiry_times
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 TICK_SECONDS: Final = 1.0
 RETRY_TICKS: Final = 60
@@ -34,7 +37,7 @@ FileVersions = dict[str, tuple[int, ...]]
 logger = logging.getLogger("shardis")
 
 
-def file_versions(settings: Settings) -> FileVersions:
+def file_versions(settings: ConfigValues) -> FileVersions:
     """Return {path: (inode, size, ctime)} for the TLS files that exist, to detect changes.
 
     Call this before loading the files, so that a change during the load is not missed.
@@ -58,7 +61,7 @@ class CertificateWatcher:
     Create it before the files are first loaded. `settings` is the live configuration.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: ConfigValues) -> None:
         self.loaded = file_versions(settings)
         self.expiry_times = expiry_times(settings)  # of the loaded files, not those on disk now
         self._settings = settings
@@ -82,7 +85,7 @@ class CertificateWatcher:
             return
         self._polled_at = self._ticks
         loaded = self.loaded
-        previous, self._seen = self._seen, await TLS_DISK.run(file_versions, dict(self._settings))
+        previous, self._seen = self._seen, await TLS_DISK.run(file_versions, self._settings.copy())
         if self._seen != previous or self.loaded is not loaded:  # CONFIG SET may have intervened
             self._reload_at = self._ticks + 1
         if self._seen == self.loaded or self._ticks < self._reload_at:

@@ -12,18 +12,21 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.messages import Slowlog
 from protocol.introspection.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.version import REPORTED
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
 
 ARGUMENTS_MAX = 32
 ARGUMENT_BYTES_MAX = 128
 SAMPLES_MAX = 160
 NEVER_US = 1 << 62
 REDACTED = b"(redacted)"
-DIRECTIVES = (
+DIRECTIVES: Final[tuple[DirectiveName, ...]] = (
     "slowlog-log-slower-than",
     "slowlog-max-len",
     "latency-monitor-threshold",
@@ -133,7 +136,7 @@ class Monitor:
         late = self.threshold_ms * 1000 if self.threshold_ms > 0 else NEVER_US
         return min(slow, late)
 
-    def apply(self, settings: dict[str, Any]) -> None:
+    def apply(self, settings: ConfigValues) -> None:
         """Apply the slow log and latency monitor directives from `settings`."""
         self.slower_than_us = int(settings["slowlog-log-slower-than"])
         self.threshold_ms = int(settings["latency-monitor-threshold"])

@@ -5,11 +5,14 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
 from shardctl.diagnosis.checks.reading import Reading, Source
 from shardctl.diagnosis.checks.storage import DIRECTORY_DELETED
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 REPLACING: Final = (
     *("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled", "rdb_bgsave_in_progress"),
@@ -64,7 +67,7 @@ def _kernel_warnings(reading: Reading) -> list[str]:
     if settings["maxmemory-auto"]:
         settings["maxmemory"] = 0
     machine = Machine(process=str(reading.status.process_id))
-    return [text for _, text in warnings(settings, machine)]
+    return [text for _, text in warnings(cast("ConfigValues", settings), machine)]
 
 
 def _read_files(reading: Reading, read_again: Callable[[], Reading]) -> None:
@@ -78,7 +81,8 @@ def _read_files(reading: Reading, read_again: Callable[[], Reading]) -> None:
             return found
         return [*((True, text) for text in losses(reading, names)), *found]
 
-    names, aof = Names.of(reading.settings), reading.settings.get("appendonly") == "yes"
+    names = Names.of(cast("ConfigValues", reading.settings))  # these values are text anyway
+    aof = reading.settings.get("appendonly") == "yes"
     found = find()
     # A save may be replacing the files, so problems count only if two checks agree.
     later = read_again() if found else reading

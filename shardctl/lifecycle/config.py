@@ -116,7 +116,9 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
     from router.config import DIRECTIVES, derived
 
     wanted = _load(file)
-    expected = {one.name: wanted.show(one.name) for one in DIRECTIVES if one.name != "dir"}
+    expected: dict[str, str] = {
+        one.name: wanted.show(one.name) for one in DIRECTIVES if one.name != "dir"
+    }
     with Client(target) as client:
         running = config_of(client, *expected)
         health = parse_info(str(client.optional("INFO", "health")))

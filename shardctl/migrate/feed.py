@@ -11,7 +11,7 @@ import time
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from persistence.aof.backup import mapped
 from persistence.rdb.loader import RdbError
@@ -25,6 +25,9 @@ from shardctl.common.replication_client import ReplicationClient
 from shardctl.common.spool import SpoolFile
 from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.servers import MigrationError, SourceChanged
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 Result = TypeVar("Result")
 
@@ -157,9 +160,15 @@ class Feed(threading.Thread):
             )
 
     def _replicate(self) -> None:
-        login = {"masteruser": self.address.user, "masterauth": self.address.password}
-        unset = ("replica-announce-ip", "replica-announce-port", "tls-replication", "port")
-        self.json_rules = self._converse(handshake.greet(dict.fromkeys(unset, 0) | login))
+        settings: ConfigValues = {
+            "masteruser": self.address.user,
+            "masterauth": self.address.password,
+            "replica-announce-ip": "",
+            "replica-announce-port": 0,
+            "tls-replication": False,
+            "port": 0,
+        }
+        self.json_rules = self._converse(handshake.greet(settings))
         resync = self._converse(handshake.psync(None, failover=False))
         self.replid, self.offset = resync.replid, resync.offset
         self.json_rules |= resync.json_rules

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 from actors.system import footprint
 from shardctl.common.caches import Room
@@ -13,6 +13,9 @@ from shardctl.migrate.budget import MORE_MEMORY, measure
 from shardctl.migrate.compression import data_bytes, estimate_gain
 from shardctl.migrate.servers import Server
 from shardctl.migrate.settings import COMPRESSION
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 SAMPLED_KEYS: Final = 1000
 SYNC_BYTES: Final = footprint.PROCESS_BYTES + (16 << 20)
@@ -77,7 +80,8 @@ def _empty_room(target: Server, copied: Mapping[str, str]) -> Room:
     memory = int(info["total_system_memory"])
     if info["maxmemory_auto"] == "1" or copied.get("maxmemory-auto") == "yes":
         counts = {name: int(one) for name, one in target.settings("io-workers", "shards").items()}
-        settings["maxmemory"] = str(footprint.advised_for(memory, {**settings, **counts}))
+        sizing = cast("ConfigValues", {**settings, **counts})
+        settings["maxmemory"] = str(footprint.advised_for(memory, sizing))
     capacity = min(int(settings["maxmemory"]), max(memory - footprint.BASE_BYTES, 1))
     info |= {"maxmemory": settings["maxmemory"], "maxmemory_capacity": str(capacity)}
     info |= {"eviction_policy": policy or settings["maxmemory-policy"], "cache_databases": caches}

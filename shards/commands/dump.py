@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from persistence.rdb import blessed
 from persistence.rdb.dump import as_restore, dump, dump_to_send, is_blessed, is_intact, restore
@@ -30,6 +30,7 @@ from shards.views.list import ListView
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
+    from protocol.settings.typed import ConfigValues
     from shards.lane.context import Context
 
 BUSY_KEY = b"BUSYKEY Target key name already exists."
@@ -269,10 +270,10 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def _require_unevictable(ctx: Context, *, has_ttl: bool) -> None:
     """Raise CommandError if the policy could evict a key that BLESS has protected."""
     settings = ctx.settings
-    values = {
+    values: ConfigValues = {
         blessed.DIRECTIVE: settings.drop_bless_flags,
         "cache-databases": settings.cache_databases,
-        "maxmemory-policy": settings.maxmemory_policy.decode(),
+        "maxmemory-policy": cast("Any", settings.maxmemory_policy.decode()),
     }
     is_own_aof = settings.old_json_rules & SHARDIS_0_2  # what it has accepted must load again
     if not is_own_aof and blessed.must_refuse([(ctx.database, has_ttl)], values):

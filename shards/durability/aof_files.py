@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from persistence.aof import manifest as manifests
 from persistence.aof.log_layout import log_directory, owner_of
@@ -18,11 +18,14 @@ from persistence.files.durable import link_or_copy
 from protocol.slots import active_groups
 from shards.durability.log_loading import read_manifest
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 logger = logging.getLogger("shardis")
 
 
 class AofFiles:
-    def __init__(self, values: dict[str, Any], root: Path, index: int, shards: int) -> None:
+    def __init__(self, values: ConfigValues, root: Path, index: int, shards: int) -> None:
         self._values, self._index, self._shards = values, index, shards
         self.root = root  # the shards' common directory
         self.disk = Disk()

@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from persistence.aof import manifest as manifests
 from persistence.aof.annotations import Generation
@@ -36,6 +36,9 @@ from shards.durability.aof_files import AofFiles
 from shards.durability.aof_writer import AofWriter
 from shards.execution.call.runner import Runner
 from shards.lane.pace import Pace
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 PREPARED_SECONDS_MAX: Final = 30.0
 """How long a prepared incr file keeps its reserved disk space.
@@ -52,7 +55,7 @@ logger = logging.getLogger("shardis")
 
 class AofRewrite:
     def __init__(
-        self, runner: Runner, values: dict[str, Any], files: AofFiles, writer: AofWriter
+        self, runner: Runner, values: ConfigValues, files: AofFiles, writer: AofWriter
     ) -> None:
         self._runner, self._values, self._files, self._writer = runner, values, files, writer
         self._next_root = files.root  # the AOF root directory after the rewrite

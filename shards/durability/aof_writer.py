@@ -10,7 +10,7 @@ import logging
 import os
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecord
@@ -22,6 +22,9 @@ from shards.durability.aof_files import AofFiles
 from shards.durability.log_history import LogHistory
 from shards.durability.peer_sync import PeerSync
 from shards.execution.call.runner import Runner
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 SYNC_SECONDS: Final = 1.0
 """The fsync interval for appendfsync everysec."""
@@ -38,7 +41,7 @@ class AofWriter:
     def __init__(
         self,
         runner: Runner,
-        values: dict[str, Any],
+        values: ConfigValues,
         files: AofFiles,
         on_released: Callable[[int], object],
         *,
@@ -97,7 +100,7 @@ class AofWriter:
         problem = self.write_error or self.space_error or self.log.reserve(size)
         return MISCONF_AOF + os.strerror(problem).encode() if problem else b""
 
-    def configure(self, changes: dict[str, Any]) -> None:
+    def configure(self, changes: ConfigValues) -> None:
         if "appendfsync" in changes:
             if self.on:
                 # Under `always`, other shards learn of our writes only after this fsync.

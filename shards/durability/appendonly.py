@@ -20,7 +20,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecord
@@ -47,6 +47,9 @@ from shards.durability.resharding import Resharding
 from shards.execution.call.runner import Runner
 from shards.keyspace.census import Census
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 logger = logging.getLogger("shardis")
 
 
@@ -56,7 +59,7 @@ class AppendOnly:
     def __init__(
         self,
         runner: Runner,
-        values: dict[str, Any],
+        values: ConfigValues,
         directory: Path,
         on_released: Callable[[int], object],
         *,
@@ -249,7 +252,7 @@ class AppendOnly:
         self.cut(pieces.append, is_base=True).step(0)
         return b"".join(pieces)
 
-    def apply(self, changes: dict[str, Any]) -> None:
+    def apply(self, changes: ConfigValues) -> None:
         """Reconfigure the AOF after a CONFIG SET. `changes` maps directives to new values.
 
         The caller must already have stored the new values in the shard's configuration.

@@ -14,7 +14,7 @@ import mmap
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.redaction import redacted
 from persistence.aof import manifest as manifests
@@ -31,6 +31,9 @@ from protocol.settings.json_rules import SHARDIS_0_2
 from shards.durability.aof_origin import json_rules_after, with_advice
 from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 LOAD_STEP_US: Final = 4_000
 """How long a loading shard works between checks of its memory and of the router's messages."""
@@ -127,7 +130,7 @@ class LogLoading:
     def __init__(
         self,
         runner: Runner,
-        values: dict[str, Any],
+        values: ConfigValues,
         directory: Path,
         manifest: Manifest,
         on_libraries: Callable[[list[bytes]], object],

@@ -23,7 +23,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.messages import Recovering
 from persistence.aof.log_layout import BEING_MADE, commit, log_directory, owner_of
@@ -47,6 +47,9 @@ from shards.keyspace.keyspace import Keyspace
 from shards.memory.heap import trim_memory
 from shards.migration.moving import ALL_SLOTS
 from shards.modules.definitions import restore_definitions
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 STEP_US = 20_000
 """How long a shard writes an RDB file between checks for messages from the router."""
@@ -80,7 +83,7 @@ class Resharding:
     def __init__(
         self,
         runner: Runner,
-        values: dict[str, Any],
+        values: ConfigValues,
         directory: Path,
         numbers: tuple[int, int, int],
         *,

@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.messages import Reload, Save, Snapshots
 from persistence.aof.log_layout import root_in
@@ -42,6 +42,9 @@ from shards.durability.snapshot_memory import SnapshotMemory
 from shards.execution.batch.executor import Executor
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.pace import DEMAND, Pace
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 STEP_US: Final = 40
 """How long a snapshot works between two checks for commands."""
@@ -68,7 +71,7 @@ class Saving:
         self,
         keyspace: Keyspace,
         executor: Executor,
-        values: dict[str, Any],
+        values: ConfigValues,
         *,
         own_slots: Callable[[], bytes | None],
         kept_slots: Callable[[], bytes | None],
@@ -208,9 +211,11 @@ class Saving:
         changes = self.keyspace.changes
         keys = 0
         try:
-            kind = "aof-rewrite" if is_base else "rdb-save"
             path.parent.mkdir(exist_ok=True)
-            synced = bool(self.values[f"{kind}-incremental-fsync"])
+            if is_base:
+                synced = self.values["aof-rewrite-incremental-fsync"]
+            else:
+                synced = self.values["rdb-save-incremental-fsync"]
             file = SnapshotFile(path, bool(self.values["rdbchecksum"]), synced)
             self.snapshot = self.cut(file, is_base=is_base, position=position, stamp=stamp)
             keys = self.snapshot.keys

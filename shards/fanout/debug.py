@@ -8,8 +8,8 @@ router (router/control/commands/debug.py).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
 
 from protocol.errors import NOT_INTEGER, CommandError, bad_subcommand
 from protocol.introspection.help import help_reply
@@ -24,6 +24,7 @@ from shards.inspect.hashtables import NOTHING, Figures, add, text, unpack
 from shards.inspect.samples import write_sample
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from sessions.core.session import Session
 
 NOT_ALLOWED: Final = (
@@ -99,7 +100,7 @@ class Targets(Protocol):
     session: Session
 
     @property
-    def settings(self) -> Mapping[str, Any]:
+    def settings(self) -> ConfigValues:
         """The live configuration, by directive name."""
 
     def of(self, key: bytes) -> int:

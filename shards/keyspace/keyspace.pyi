@@ -1,5 +1,6 @@
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+
+from protocol.settings.typed import ConfigValues
 
 FORCE_COMPRESSION: str
 
@@ -26,7 +27,7 @@ class Keyspace:
     def start_reaper(self) -> None: ...
     # Statistics
     changes: int
-    def set_limits(self, directives: Mapping[str, Any]) -> None: ...
+    def set_limits(self, directives: ConfigValues) -> None: ...
     @property
     def lazyfree_pending(self) -> int: ...
     @property

@@ -1,8 +1,9 @@
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any, final
 
 from protocol.commands import CommandTable
+from protocol.settings.typed import ConfigValues
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.channels import Channels
 from shards.lane.effects import Effects
@@ -56,8 +57,8 @@ class Settings:
     def reply_bytes_max(self) -> int:
         """The reply size above which the client is disconnected instead; 0 means no limit."""
 
-    def __init__(self, config: Mapping[str, Any]) -> None: ...
-    def update(self, changes: Mapping[str, Any]) -> None: ...
+    def __init__(self, config: ConfigValues) -> None: ...
+    def update(self, changes: ConfigValues) -> None: ...
 
 class NeedKeys(Exception):
     """Asks for the command to be run again, with copies of these keys from other shards."""

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from operator import gt
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.boot import Topology
 from actors.ipc.page import SharedPage
@@ -41,6 +41,9 @@ from shards.lane.effects import Gathering
 from shards.port.dispatcher import LocalDispatcher
 from shards.port.hearing import Hearing
 from shards.port.migration import Migrator
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 LINK_PORT: Final = 0xFFFFFFFF
 """Stands for the port wherever a worker's link number is expected, as in blocking and tracking."""
@@ -87,7 +90,7 @@ class ShardPort(Barriers):
         self,
         table: NativeTable,
         executor: Executor,
-        settings: dict[str, Any],
+        settings: ConfigValues,
         *,
         index: int,
         nodes: Sequence[Sequence[Any]],
@@ -193,7 +196,7 @@ class ShardPort(Barriers):
             state for state in self.cluster.open if state[2] or state[:2] in gives
         )
 
-    def apply(self, changes: Mapping[str, Any]) -> None:
+    def apply(self, changes: ConfigValues) -> None:
         """Apply the directives that CONFIG SET has changed to this port and its connections.
 
         The shard's settings must already contain the new values.

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.boot import Boot
 from actors.ipc.pressure import PRESSURE, Level
 from shards.execution.call.runner import Runner
 from shards.memory.compression import load_library, stored_length, trim_buffers
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 DIRECTIVE: Final = "compress-strings"
 WRITE_SHARE: Final = 1 / 16
@@ -31,7 +34,7 @@ logger = logging.getLogger("shardis")
 class Compression:
     """Decides whether a read may expand a string, and explains data that only fits compressed."""
 
-    def __init__(self, boot: Boot, runner: Runner, values: dict[str, Any]) -> None:
+    def __init__(self, boot: Boot, runner: Runner, values: ConfigValues) -> None:
         self._page, self._index = boot.page, boot.index
         self._keyspace, self._limit = runner.keyspace, runner.memory_limit
         self._values = values

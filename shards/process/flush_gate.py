@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -14,6 +14,9 @@ from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 FLUSHED_SECONDS_MAX = 1.0
 """The longest that replies wait for a slow disk after FLUSHALL."""
@@ -30,7 +33,7 @@ class FlushGate:
         boot: Boot,
         loop: asyncio.AbstractEventLoop,
         executor: Executor,
-        values: dict[str, Any],
+        values: ConfigValues,
         appendonly: AppendOnly,
         scheduler: Scheduler,
         router: RouterClient,

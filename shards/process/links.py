@@ -26,6 +26,7 @@ from shards.execution.batch.executor import Executor
 from shards.process.scheduler import Scheduler
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from shards.port.hearing import Hearing
     from shards.port.port import ShardPort
 
@@ -43,7 +44,7 @@ class ShardLinks:
         boot: Boot,
         loop: asyncio.AbstractEventLoop,
         executor: Executor,
-        values: dict[str, Any],
+        values: ConfigValues,
         appendonly: AppendOnly,
         scheduler: Scheduler,
         port: ShardPort | None,

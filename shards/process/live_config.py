@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from actors.ipc.boot import Boot
 from actors.system.diagnosis import apply_diagnosis
@@ -19,6 +19,7 @@ from shards.process.compression import Compression
 from shards.process.key_sampling import KeySampling
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from shards.port.port import ShardPort
 
 NEVER_MS = 10**9
@@ -38,7 +39,7 @@ class LiveConfig:
         executor: Executor,
         scripts: ShardScripts,
         settings: Settings,
-        values: dict[str, Any],
+        values: ConfigValues,
         appendonly: AppendOnly,
         surveying: KeySampling,
         monitor: Monitor,
@@ -59,7 +60,7 @@ class LiveConfig:
         self.keyspace = self.runner.keyspace
         self.modification_clock = ModificationClock(self.keyspace)
 
-    def apply(self, changes: dict[str, Any]) -> None:
+    def apply(self, changes: ConfigValues) -> None:
         self.settings.update(changes)
         SEARCH.update(changes)
         apply_diagnosis(changes)

@@ -14,7 +14,7 @@ import logging
 import time
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
-from typing import Any, Final, Never
+from typing import TYPE_CHECKING, Any, Final, Never
 
 from actors.ipc.boot import Boot
 from actors.ipc.pressure import (
@@ -33,6 +33,9 @@ from protocol.settings.eviction import shrinkable_bytes
 from shards.execution.call.runner import Runner
 from shards.migration.compaction import Compactor
 from shards.process.reclaimer import Reclaimer
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 MB: Final = 1 << 20
 ROOM_BYTES_MIN: Final = UNIT_BYTES_MIN
@@ -56,7 +59,7 @@ class LoadRoom:
         self,
         boot: Boot,
         runner: Runner,
-        values: dict[str, Any],
+        values: ConfigValues,
         *,
         from_aof: bool,
         may_fail: bool,

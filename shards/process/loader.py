@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.boot import Boot
 from actors.system.disk_queue import DATA_DISK
@@ -28,6 +28,9 @@ from shards.modules.definitions import current_definitions, restore_definitions,
 from shards.process.indexing import Indexing
 from shards.process.load_room import LoadRoom
 from shards.process.router_client import RouterClient
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 LOAD_FAILED = 65  # EX_DATAERR
 EXPIRE_EFFORT = 10
@@ -47,7 +50,7 @@ class Loader:
         boot: Boot,
         runner: Runner,
         scripts: ShardScripts,
-        values: dict[str, Any],
+        values: ConfigValues,
         appendonly: AppendOnly,
         saving: Saving,
         moving: Moving,

@@ -121,7 +121,7 @@ class ShardProcess:
         self.scheduler = Scheduler(self.loop, self.executor)
         self.scripts.runaways = Runaways(self.loop.call_soon)
         self.sampling = Sampling(self.loop, self.runner)
-        self.values = dict(config)  # the values of all directives
+        self.values = config.copy()  # the values of all directives
         self.scripts.memory = MemoryWatch(
             boot.page, self.values, lambda: [os.getpid()], partial(self.loop.call_soon, trim_memory)
         )
@@ -139,7 +139,7 @@ class ShardProcess:
         self.executor.report_debts_to(self.appendonly.writer.history.log_debts)
         # The mode and end time of the CLIENT PAUSE in force at the fork.
         self.paused = self.values.pop("client-pause", ("", 0.0))
-        refusals = self.values.pop("refusals", NO_REFUSALS)
+        refusals: Any = self.values.pop("refusals", NO_REFUSALS)
         self.monitored = bool(self.values.pop("monitored", False))
         self.held = self.values.pop("held-slots", None)  # slots paused for a migration
         users = self.values.pop("users")

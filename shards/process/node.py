@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.mailbox import MemoryLink
 from actors.ipc.messages import Deliver, Relay, ViewChanged
@@ -28,6 +28,9 @@ from shards.migration.moving import ALL_SLOTS
 from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 logger = logging.getLogger("shardis")
 
 
@@ -44,7 +47,7 @@ class ShardNode:
         scripts: ShardScripts,
         appendonly: AppendOnly,
         router: RouterClient,
-        settings: dict[str, Any],
+        settings: ConfigValues,
         view: SharedView,
     ) -> None:
         self._scheduler = scheduler

@@ -10,8 +10,7 @@ A full sync replaces the data of all shards together:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from actors.ipc.messages import SyncStep
 from persistence.rdb.loader import RdbError, RdbLoader
@@ -24,6 +23,9 @@ from shards.memory.assembly import Assembly
 from shards.modules.definitions import restore_definitions
 from shards.replica.local_expiry import LocalExpiry
 from shards.replica.operands import Operands
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 LOAD_STEP_US = 4000
 
@@ -48,7 +50,7 @@ class ShardReplica:
         self.operands = Operands(runner)
         runner.context.replica = self
 
-    def configure(self, values: Mapping[str, Any]) -> None:
+    def configure(self, values: ConfigValues) -> None:
         is_replica = self._keyspace.replica = bool(values["replicaof"])
         self._lazy_flush = bool(values["replica-lazy-flush"])
         self.local_expiry.track(is_replica and not values["replica-read-only"])

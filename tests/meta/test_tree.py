@@ -8,6 +8,7 @@ from collections import Counter
 
 import pytest
 
+from scripts.reference import setting_types
 from tests.meta.sources import ROOT, modules, tracked
 
 pytestmark = pytest.mark.extended
@@ -101,6 +102,10 @@ def test_every_kernel_that_python_imports_has_types_for_mypy() -> None:
         and not (ROOT / path).with_suffix(".pyi").exists()
     ]
     assert not untyped, untyped
+
+
+def test_the_types_of_the_directives_are_current() -> None:
+    assert setting_types.PATH.read_text() == setting_types.text(), "run: make reference"
 
 
 def test_extensions_define_nothing_that_only_tests_use() -> None:

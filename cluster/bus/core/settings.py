@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from cluster.bus.core.codec import sanitize
 from cluster.bus.core.packets import Address
 from sessions.cluster.cluster import BUS_PORT_DISTANCE, PORT_MAX
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 IP_BYTES_MAX: Final = 45
 LEASE_MS_MIN: Final = 500
@@ -18,7 +20,7 @@ This minimum is safe, because no automatic election starts sooner than this afte
 """
 
 
-def listening_port(values: Mapping[str, Any]) -> int:
+def listening_port(values: ConfigValues) -> int:
     base = values["tls-port" if values["tls-cluster"] else "port"]
     return int(values["cluster-port"] or base + BUS_PORT_DISTANCE)
 
@@ -42,7 +44,7 @@ class Settings:
     send_buffer_bytes_max: int = 0
 
     @classmethod
-    def from_directives(cls, values: Mapping[str, Any]) -> Settings:
+    def from_directives(cls, values: ConfigValues) -> Settings:
         plain = values["cluster-announce-port"] or values["port"]
         secure = values["cluster-announce-tls-port"] or values["tls-port"]
         tls = bool(values["tls-cluster"])

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Literal, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
 
 from actors.ipc.messages import Deliver, Published
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 
 def now_ms() -> int:
@@ -29,7 +32,7 @@ class BusStatus(NamedTuple):
 
 class Configure(TypedDict):
     op: Literal["configure"]
-    values: dict[str, Any]
+    values: ConfigValues
     reload_tls: bool
 
 

@@ -6,8 +6,8 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Final, NamedTuple, cast
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from actors.system.diagnosis import VERBOSE
 from cluster.bus.core import links, machine
@@ -16,6 +16,9 @@ from cluster.bus.core.model import Link
 from cluster.bus.core.state import State
 from cluster.bus.runtime.event_queue import EventQueue
 from sessions.net import tls_context
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 STRANGERS_MAX: Final = 1024
 """The limit on inbound connections from unknown peers. The oldest is closed to make room."""
@@ -33,7 +36,7 @@ class TlsContexts(NamedTuple):
     client: ssl.SSLContext | None = None
 
     @classmethod
-    def load(cls, values: Mapping[str, Any]) -> TlsContexts:
+    def load(cls, values: ConfigValues) -> TlsContexts:
         """Load the bus's TLS contexts. Raises TlsError.
 
         Peers always need a certificate, because the bus has no passwords.

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import uvloop
 
@@ -43,6 +43,9 @@ from protocol.errors import CommandError
 from sessions.cluster.shared_view import SharedView
 from sessions.net.tls_context import TlsError
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 CLOCK_STEP_MS_MIN: Final = 100
 """Smaller changes of the wall clock are ignored, so that displayed times do not jitter."""
 
@@ -59,7 +62,7 @@ class BusBoot:
     page: SharedPage
     health: Health
     view: SharedView
-    values: dict[str, Any]
+    values: ConfigValues
     tls: TlsContexts
     node_id: str  # empty for the server's first bus process
     served_at: int  # the last BusStatus.served_at of the previous process
@@ -252,7 +255,7 @@ class Service:
         healthy = self._reported.healthy and not self._boot.health.fault
         return self._reported._replace(healthy=healthy)
 
-    def _configure(self, state: State, values: dict[str, Any]) -> None:
+    def _configure(self, state: State, values: ConfigValues) -> None:
         os.chdir(values["dir"])
         apply_diagnosis({"loglevel": values["loglevel"]})
         self._network.source_ip = values["bind-source-addr"] or ""

@@ -8,7 +8,7 @@ import math
 import socket
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.listening import Listener
@@ -35,6 +35,9 @@ from router.control.supervisor.supervisor import StartError, Supervisor
 from sessions.cluster.cluster import PORT_MAX
 from sessions.cluster.view import ClusterView
 from sessions.net.tls_context import TlsError
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 REPORT_SECONDS: Final = 0.25
 RESTART_SECONDS_MAX: Final = 10.0
@@ -135,10 +138,10 @@ class Bus:
             served_at,
         )
 
-    def _values(self) -> dict[str, Any]:
+    def _values(self) -> ConfigValues:
         return {**self._config.snapshot(), "cluster-port": self._port}
 
-    def check(self, changes: Mapping[str, Any]) -> None:
+    def check(self, changes: ConfigValues) -> None:
         """Raise SetError if the bus could not work with these configuration changes."""
         if name := _tls_directive(changes):
             try:
@@ -146,7 +149,7 @@ class Bus:
             except TlsError:
                 raise set_failed(name, NOT_TLS) from None
 
-    def configure(self, changes: Mapping[str, Any]) -> None:
+    def configure(self, changes: ConfigValues) -> None:
         """Forward a committed CONFIG SET to the bus."""
         if reload_tls := bool(_tls_directive(changes)):
             with contextlib.suppress(TlsError):
@@ -268,5 +271,5 @@ class Bus:
         return self._server_status()
 
 
-def _tls_directive(changes: Mapping[str, Any]) -> str:
+def _tls_directive(changes: ConfigValues) -> str:
     return next((name for name in changes if name.startswith("tls-")), "")

@@ -9,9 +9,8 @@ The change takes three steps, so that a failure leaves the current sockets in us
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.listening import Listener
 from router.common import listeners
@@ -22,6 +21,9 @@ from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from sessions.net import tls_context
 from sessions.net.tls_expiry import expiry_times
 from sessions.net.tls_reload import CertificateWatcher, FileVersions, file_versions
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 NOT_BOUND: Final = "Failed to bind to specified addresses."
 NOT_LISTENING: Final = "Unable to listen on this port. Check server logs."
@@ -56,12 +58,12 @@ class Endpoint:
     _config: Config
     certificates: CertificateWatcher
 
-    def stage(self, changes: Mapping[str, Any]) -> Change:
+    def stage(self, changes: ConfigValues) -> Change:
         """Bind the sockets and load the certificates that `changes` needs, without using them yet.
 
         Return the Change to pass to `commit`. On SetError, nothing has changed.
         """
-        settings = {**self._config.values, **changes}
+        settings: ConfigValues = {**self._config.values, **changes}
         change = Change()
         if changes_tls := not tls_context.DIRECTIVES.isdisjoint(changes):
             change.tls_files = file_versions(settings)

@@ -31,6 +31,7 @@ from router.config import DIRECTIVES, Config
 from router.control.lifecycle.runtime_state import RuntimeState, as_text, is_carried, is_open
 from router.control.lifecycle.upgrade_new import STATE_BYTES_MAX, UpgradeError
 from sessions.acl.accounts import DEFAULT_USER
+from sessions.net.tls_context import as_client
 
 TIMEOUT_SECONDS: Final = 10.0
 LOCAL_HOSTS: Final = ("127.0.0.1", "::1", "0.0.0.0", "::")
@@ -142,10 +143,8 @@ def _tls_context(config: Config) -> ssl.SSLContext:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if config["tls-auth-clients"] == "yes":
-        prefix = "tls-client" if config["tls-client-cert-file"] else "tls"
-        context.load_cert_chain(
-            *(config[f"{prefix}-{name}"] for name in ("cert-file", "key-file", "key-file-pass"))
-        )
+        own = as_client(config.values)
+        context.load_cert_chain(own["tls-cert-file"], own["tls-key-file"], own["tls-key-file-pass"])
     return context
 
 

@@ -74,10 +74,13 @@ class RuntimeState:
             in_file = name in config.given and name not in config.options
             # In a sentinel group, the current role always wins over the file.
             in_file &= not (name == "replicaof" and config["sentinel-group"])
-            if in_file and as_text(name, config.requested(name)) not in (loaded, current):
+            if in_file and as_text(name, config.requested(BY_NAME[name].name)) not in (
+                loaded,
+                current,
+            ):
                 logger.warning("Upgrade: the edited config file overrides the value of %s", name)
             elif name == "replicaof":  # REPLICAOF changes it, CONFIG SET cannot
-                config.commit({name: current})
+                config.commit({"replicaof": current})
                 config.has_temporary_link = self.has_temporary_link
             else:
                 kept.append((bytes_of(name), bytes_of(current)))

@@ -43,7 +43,7 @@ from protocol.version import SHARDIS_VERSION
 from router.acl.users import Acl
 from router.common.listeners import Listeners
 from router.common.log import logger
-from router.config import Config
+from router.config import Config, names_in
 from router.config.auto_memory import lent_bytes
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
@@ -332,7 +332,7 @@ class Upgrade:
         """Return the directive values and ACL users, to detect changes during the upgrade."""
         config = self._config
         # Use configured values such as "auto", so that an automatic resize is not a change.
-        return {name: config.requested(name) for name in config.values}, self._acl.definitions()
+        return config.requested_values(names_in(config.values)), self._acl.definitions()
 
     def _fail(self, reason: str) -> None:
         self.state, self.error = "failed", reason

@@ -6,7 +6,7 @@ disconnects, or after LEAVE_SECONDS_MAX.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.container import spare_memory
 from actors.system.footprint import PROCESS_BYTES, room_to_grow
@@ -16,12 +16,15 @@ from router.config.auto_memory import lent_bytes
 from router.config.sizing import default_workers
 from router.control.supervisor.supervisor import StartError, Supervisor
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 LEAVE_SECONDS_MAX: Final = 60.0
 """A worker that is being removed disconnects its remaining clients after this long."""
 
 
 def check_worker_count(
-    supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool, config: Config
+    supervisor: Supervisor, changes: ConfigValues, in_exec: bool, *, auto: bool, config: Config
 ) -> None:
     """Validate the io-workers value in `changes`, and replace 0 with the default count.
 

@@ -17,9 +17,8 @@ import subprocess
 import sys
 import time
 import zlib
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from router.common import log
 from router.common.listeners import PORTS, ListenError, Listeners
@@ -27,9 +26,15 @@ from router.common.log import logger
 from router.config import Config, set_failed
 from sessions.net import tls_context
 
-ANEW: Final = frozenset({"dashboard-port", "dashboard-bind", "tls-port"}) | tls_context.DIRECTIVES
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues, DirectiveName
+
+ANEW: Final[frozenset[DirectiveName]] = frozenset(
+    {"dashboard-port", "dashboard-bind", "tls-port", *tls_context.DIRECTIVES}
+)
 """The directives that affect the dashboard's sockets or TLS. Changing one restarts it."""
-TOLD: Final = ANEW | {
+TOLD: Final[set[DirectiveName]] = {
+    *ANEW,
     "bind",
     "port",
     "unixsocket",
@@ -82,7 +87,7 @@ class Dashboard:
         with contextlib.suppress(ListenError):
             self._listen(self._config.values)
 
-    def apply(self, changes: Mapping[str, Any]) -> None:
+    def apply(self, changes: ConfigValues) -> None:
         """Apply a CONFIG SET to the dashboard, restarting it if its address or TLS settings change.
 
         If the new address cannot be bound, raise SetError and leave the dashboard running.
@@ -120,11 +125,12 @@ class Dashboard:
             for listener in self._listeners.sockets:
                 listener.close()
 
-    def _listen(self, values: Mapping[str, Any]) -> None:
+    def _listen(self, values: ConfigValues) -> None:
         """Switch to the configured sockets. On failure, keep the old ones and raise ListenError."""
         port = values["dashboard-port"]
-        settings = {**values, **dict.fromkeys(PORTS.values(), 0), "port": port}
-        settings["bind"] = values["dashboard-bind"]
+        settings: ConfigValues = {**values, "bind": values["dashboard-bind"]}
+        for name in PORTS.values():
+            settings[name] = port if name == "port" else 0
         self._listeners.backlog = values["tcp-backlog"]
         try:
             staged = self._listeners.stage(settings)
@@ -174,7 +180,7 @@ class Dashboard:
         """
         if self._process is None or self._process.stdin is None:
             return
-        values = {name: self._config[name] for name in sorted(TOLD)}
+        values = self._config.subset(sorted(TOLD))
         line = json.dumps({**values, "logfile": log.file_path()}).encode() + b"\n"
         if line == self._told:
             return

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.messages import AdmitPrimary
 from actors.system.disk_queue import CONFIG_DISK
 from persistence.files import durable
 from persistence.files.layout import MIGRATION_FILE
 from router.common.log import logger
-from router.config import Config
+from router.config import Config, names_in
 from router.config.values import LINK_DIRECTIVES
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 RECORD_BYTES_MAX: Final = 1 << 20
 MODE: Final = 0o600
@@ -32,13 +35,13 @@ class MovingIn:
         with contextlib.suppress(OSError, ValueError), self._path.open() as file:
             self.record = file.read(RECORD_BYTES_MAX)
         # Not in the record, since they hold a password, and a restart resets them anyway.
-        self._own_link: dict[str, Any] = {}
-        self._source_link: dict[str, Any] = {}  # REPLICAOF NO ONE leaves these behind
+        self._own_link: ConfigValues = {}
+        self._source_link: ConfigValues = {}  # REPLICAOF NO ONE leaves these behind
         self._history: str | None = ""  # the source's replication ID; None accepts the next one
 
     @property
-    def _link(self) -> dict[str, Any]:
-        return {name: self._config[name] for name in LINK_DIRECTIVES - {"replicaof"}}
+    def _link(self) -> ConfigValues:
+        return self._config.subset(LINK_DIRECTIVES - {"replicaof"})
 
     async def store(self, record: str) -> None:
         """Replace the record, or with "" end the migration."""
@@ -58,7 +61,7 @@ class MovingIn:
     def own_link(self) -> dict[str, Any]:
         """Return the link settings that a migration has changed, with their original values."""
         config, values = self._config, self._own_link or self._config.loaded
-        names = () if config["sentinel-group"] else self._link
+        names = () if config["sentinel-group"] else names_in(self._link)
         return {name: values[name] for name in names if values[name] != config[name]}
 
     def begin_link(self) -> None:

@@ -19,7 +19,7 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import SetConfig, SyncStep
@@ -39,6 +39,9 @@ from router.control.replication.markers import Damage, Replicated
 from router.control.replication.write_pause import WritePause
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 TICK_SECONDS: Final = 0.1
 DRAIN_IN_EXEC_SECONDS: Final = 0.01
@@ -183,7 +186,7 @@ class Replication:
         return self._expects_replicas and not 0 < ttl < waited
 
     @property
-    def boot_settings(self) -> dict[str, Any]:
+    def boot_settings(self) -> ConfigValues:
         """Return the replication settings for a process that is about to be forked."""
         return {
             "replicaof": _as_directive(self._in_force),

@@ -303,7 +303,7 @@ class Reshaper:
         `auto` is True if the new value is "auto", and False if it is a fixed shard count.
         """
         if auto:
-            self._config.derived["shards"] = AUTO
+            self._config.derived["shards"] = AUTO  # type: ignore[typeddict-item]
             self._forced_until = self._retry_at = 0.0
             if self.hold_seconds:
                 self.explain("", "")

@@ -70,7 +70,7 @@ class ServerStats:
         self.commands: dict[str, list[int]] = {}  # same format as in stats.ProcessStats
         self.errors: dict[str, int] = {}
         self.monitor = Monitor(self.supervisor.plan.page.next_slow_id)
-        self.monitor.apply({name: config[name] for name in DIRECTIVES})
+        self.monitor.apply(config.subset(DIRECTIVES))
         self.histograms = Histograms(len(table))
 
     async def replicator_stats(self, needed: Freshness) -> list[Any]:

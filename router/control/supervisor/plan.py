@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.aof_board import AofBoard
@@ -21,6 +21,9 @@ from actors.ipc.rounds import Rounds
 from actors.ipc.status_board import StatusBoard
 from router.common.directory import PrivateDirectory
 from router.control.supervisor.child import Child
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 
 def new_run_id() -> str:
@@ -42,7 +45,7 @@ class Plan:
     worker_main: Callable[[Boot], None]
     shard_main: Callable[[Boot], None]
     listeners: list[Listener]  # shared by all workers
-    configuration: Callable[[], dict[str, Any]]  # returns the settings that a new process gets
+    configuration: Callable[[], ConfigValues]  # returns the settings that a new process gets
     # Answers all requests from children except "ready", "loading" and "broken".
     on_request: Callable[[Child, ToRouter], Any]
     before_send: Callable[[], None] = lambda: None  # called before any message to a child

@@ -5,10 +5,12 @@ Other cross-shard writes keep their faster paths. `expired` and `evicted` have n
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from protocol.commands import CommandTable, F
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 TYPE_CLASSES: Final = frozenset("Ag$lshztd")
 """Any other class, such as that of new keys or misses, may come from any command."""
@@ -24,7 +26,7 @@ ONLY_OWN_CLASS: Final = {
 """Writes whose events all have one class. The others can also delete a key, or set a TTL."""
 
 
-def ordered_classes(settings: Mapping[str, Any]) -> set[str]:
+def ordered_classes(settings: ConfigValues) -> set[str]:
     """Return the letters of notify-keyspace-events whose events are published in order."""
     letters = set(settings["notify-keyspace-events"])
     return (

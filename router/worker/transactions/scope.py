@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from lua.runaways import Runaways
 from protocol.commands import Command, F, Response, allows_rollback, is_reversible
@@ -29,6 +29,9 @@ from sessions.acl.denials import Denial
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 RETRIES_MAX: Final = 4
 """How often a transaction may find that it needs more locks before it locks the whole server."""
 CONFLICTS_MAX: Final = 16
@@ -46,7 +49,7 @@ class Services:
 
     host: Barriers
     native_table: NativeTable
-    settings: dict[str, Any]
+    settings: ConfigValues
     context: TransactionContext
     tracking: TrackingSync
     barriers: set[asyncio.Task[None]]  # the host's tasks in flight on shards

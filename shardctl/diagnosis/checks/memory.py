@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from actors.system.footprint import advised_for, maxmemory_advice
 from shardctl.common.render import human, number
@@ -12,6 +12,9 @@ from shardctl.common.status import parse_keyspace
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, advice, check, note, risk, wrong
 from shardctl.diagnosis.checks.pressure import data_remedy
 from shardctl.diagnosis.checks.reading import Reading, Source
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 NEARLY_FULL: Final = 0.9
 MAXMEMORY_PERCENT: Final = Limits(80, 95)
@@ -141,10 +144,10 @@ def buffers(reading: Reading) -> Iterator[Finding]:
         )
 
 
-def _sizing(reading: Reading) -> dict[str, Any]:
+def _sizing(reading: Reading) -> ConfigValues:
     """Return the settings that the advice depends on. Most are in INFO, as CONFIG may be denied."""
     status = reading.status
-    return {
+    sizing = {
         **reading.settings,
         "io-workers": len(status.workers),
         "shards": len(status.shards),
@@ -155,6 +158,7 @@ def _sizing(reading: Reading) -> dict[str, Any]:
         "replicaof": not reading.count("maxmemory_auto") and status.replication.link,
         "sentinel-group": "sentinel_state" in reading.info,
     }
+    return cast("ConfigValues", sizing)
 
 
 def _when_full(reading: Reading) -> str:

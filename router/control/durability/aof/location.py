@@ -16,10 +16,9 @@ import contextlib
 import glob
 import shlex
 import time
-from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout, nesting
@@ -50,6 +49,9 @@ from router.control.durability.snapshots.restoring import (
     settle_copy,
 )
 from router.control.durability.startup import release_space
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 RDB_NOT_LOADED: Final = (
     "The snapshot in %s was not loaded because appendonly is yes. A copy is kept in %s. To load it "
@@ -180,7 +182,7 @@ class AofLocation:
         elif not self._locks.lock(directory, exclusive=exclusive):
             logger.warning(SHARED, directory)
 
-    def claim_for(self, changes: Mapping[str, Any]) -> None:
+    def claim_for(self, changes: ConfigValues) -> None:
         """Lock the data directory that will be used once the CONFIG SET `changes` take effect.
 
         Afterwards, the caller must call `hold` to unlock the directories that are not in use.
@@ -193,12 +195,14 @@ class AofLocation:
         if "dir" in changes and log_layout.root_in(directory, self._name.folder) != directory:
             self._nested.add(directory)
 
-    def _persists(self, changes: Mapping[str, Any]) -> bool:
-        return any(changes.get(name, self._config[name]) for name in ("appendonly", "save"))
+    def _persists(self, changes: ConfigValues) -> bool:
+        has_aof = changes.get("appendonly", self._config["appendonly"])
+        return bool(has_aof or changes.get("save", self._config["save"]))
 
-    def _patterns(self, changes: Mapping[str, Any]) -> Patterns:
-        names = ("dbfilename", "appenddirname", "appendfilename")
-        return Patterns.exactly(*(changes.get(name, self._config[name]) for name in names))
+    def _patterns(self, changes: ConfigValues) -> Patterns:
+        config = self._config
+        snapshot = changes.get("dbfilename", config["dbfilename"])
+        return Patterns.exactly(snapshot, config["appenddirname"], config["appendfilename"])
 
     def hold(self) -> bool:
         """Lock `dir` and the AOF's directory, and release our locks on any previous ones.

@@ -10,9 +10,9 @@ reports the guarantee as active only while most sentinels show that they could r
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from replication.election.ballot import FIELD, MEMBERS_MIN, Ballot, Mode
 from replication.election.identity import Identity
@@ -20,9 +20,10 @@ from router.config.endpoints import endpoints_of
 from router.control.group.membership.decision import Address, Fields
 from router.control.group.membership.queries import Watched
 
-NO_GROUP: Final = "this server is not in a group: sentinel-group is not set"
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
-Settings = Mapping[str, Any]
+NO_GROUP: Final = "this server is not in a group: sentinel-group is not set"
 
 
 @dataclass(slots=True)
@@ -69,7 +70,7 @@ def ballot_in(info: Fields | None) -> Ballot | None:
     return Ballot.parse((info or {}).get(FIELD, ""))
 
 
-def obstacle(settings: Settings, survey: Survey) -> str | None:
+def obstacle(settings: ConfigValues, survey: Survey) -> str | None:
     """Return why the group cannot use min-sync-replicas for lossless failovers, or None.
 
     For example: "sentinel-servers must list at least 3 servers". `settings` are this server's
@@ -97,11 +98,12 @@ def obstacle(settings: Settings, survey: Survey) -> str | None:
     return None
 
 
-def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
+def why_inactive(settings: ConfigValues, survey: Survey, mode: Mode) -> str | None:
     """Return why the no-loss guarantee of min-sync-replicas is not in force, or None if it is."""
     if reason := obstacle(settings, survey):
         return reason
-    sentinels, servers = (endpoints_of(settings[f"sentinel-{x}"]) for x in ("addresses", "servers"))
+    sentinels = endpoints_of(settings["sentinel-addresses"])
+    servers = endpoints_of(settings["sentinel-servers"])
     for address in sentinels:
         if fault := survey.faults.get(address):
             return f"sentinel {_name(address)} {fault}"
@@ -143,7 +145,7 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
     return f"{_name(survey.waiting[0])} has not caught up yet" if survey.waiting else None
 
 
-def why_unwatched(settings: Settings, survey: Survey, *, is_primary: bool) -> str | None:
+def why_unwatched(settings: ConfigValues, survey: Survey, *, is_primary: bool) -> str | None:
     """Return why no failover could happen, or None if most sentinels monitor the whole group."""
     half = len(settings["sentinel-addresses"].split()) // 2
     if len(survey.watched) <= half:
@@ -178,7 +180,7 @@ def info_fields(reason: str | None) -> list[tuple[str, str]]:
     return [("sync_guarantee", "inactive"), ("sync_guarantee_reason", reason)]
 
 
-def fields_without_group(settings: Settings) -> list[tuple[str, str]]:
+def fields_without_group(settings: ConfigValues) -> list[tuple[str, str]]:
     return info_fields(NO_GROUP) if settings["min-sync-replicas"] else []
 
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from protocol.client.reply_reader import ReplyReader
 from protocol.client.requests import encode
@@ -16,6 +16,9 @@ from router.config.endpoints import endpoints_of
 from router.control.group.membership.decision import Address, Fields, View, info_fields
 from sessions.net.tls_context import TlsError, outgoing_context
 from sessions.net.tls_reload import file_versions
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import DirectiveName
 
 TIMEOUT_SECONDS: Final = 3.0
 REPLY_BYTES_MAX: Final = 1 << 20
@@ -213,7 +216,11 @@ class Queries:
         return await self._call(sentinel, "sentinel-auth-user", "sentinel-auth-pass", commands)
 
     async def _call(
-        self, address: Address, user: str, password: str, commands: Sequence[Sequence[str]]
+        self,
+        address: Address,
+        user: DirectiveName,
+        password: DirectiveName,
+        commands: Sequence[Sequence[str]],
     ) -> list[Any]:
         """Connect to `address`, authenticate, run `commands` and return their replies.
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from protocol.settings.words import text_of
 from router.config import BY_NAME, scopes
@@ -37,13 +37,18 @@ from router.control.group.shared_config.ledger import (
 from router.control.group.shared_config.record import Local, Record, View
 from router.control.lifecycle.runtime_state import as_text
 
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
+
 SETTINGS: Final = scopes.SHARED.difference(scopes.LOGIN)
-DEFAULTS: Final = {name: as_text(name, BY_NAME[name].default_value()) for name in SETTINGS}
+DEFAULTS: Final[dict[str, str]] = {
+    name: as_text(name, BY_NAME[name].default_value()) for name in SETTINGS
+}
 COMMAND_STAMP_MIN: Final = 100_000
 """Commands are dated by the clock. Lower timestamps are on values that 0.6.0 took from files."""
 
 
-def view_of(values: Mapping[str, Any], definitions: Mapping[bytes, Sequence[str]]) -> View:
+def view_of(values: ConfigValues, definitions: Mapping[bytes, Sequence[str]]) -> View:
     texts = {name: as_text(name, values[name]) for name in SETTINGS}
     view = {SETTING + name: text for name, text in texts.items() if text != DEFAULTS[name]}
     view.update([login_entry((values["masteruser"], values["masterauth"]))])

@@ -10,13 +10,14 @@ import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from actors.ipc.messages import ChangeUsers
 from protocol.settings.words import bytes_of, text_of
 from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl
 from router.common.log import logger
-from router.config import Config, scopes
+from router.config import BY_NAME, Config, scopes
 from router.control.group.membership.position import monitors_of
 from router.control.group.shared_config import local_values, users
 from router.control.group.shared_config.ledger import (
@@ -40,6 +41,9 @@ from router.control.group.shared_config.local_values import SETTINGS, login_entr
 from router.control.group.shared_config.record import Record, View
 from router.control.group.shared_config.revocations import Revocations
 from router.control.lifecycle.runtime_state import as_text
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import DirectiveName
 
 Login = tuple[str, str]
 """A (masteruser, masterauth) pair, with which members log in to each other."""
@@ -223,7 +227,7 @@ class SharedState:
         The caller must save that record to disk first. Otherwise, after a crash, the file's new
         contents would look like an operator's edit.
         """
-        values = {name: self._config.requested(name) for name in scopes.SHARED}
+        values = self._config.requested_values(scopes.SHARED)
         self.record.writing = view_of(values, self._acl.definitions())
 
     def note_files(self) -> None:
@@ -433,7 +437,7 @@ class SharedState:
                 del self.due.settings[name]
 
     def setting(self, name: str) -> str:
-        return as_text(name, self._config.requested(name))
+        return as_text(name, self._config.requested(BY_NAME[name].name))
 
     def facets(self, user: bytes) -> users.Facets:
         return users.facets_of(self._definitions.get(user))
@@ -499,7 +503,7 @@ class SharedState:
         settings = {SETTING + name: self._setting_hash(name) for name in names}
         return self._view | settings | {LOGIN: fingerprint(self.login)}
 
-    def _setting_hash(self, name: str) -> str:
+    def _setting_hash(self, name: DirectiveName) -> str:
         value, known = self._config.requested(name), self._setting_hashes.get(name)
         if known is None or known[0] != value:
             known = self._setting_hashes[name] = deepcopy(value), fingerprint(self.setting(name))

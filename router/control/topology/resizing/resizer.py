@@ -34,7 +34,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from actors.ipc.messages import HandoverStep
 from actors.system.disk_queue import DATA_DISK
@@ -44,7 +44,7 @@ from protocol.settings.cluster_mode import has_shard_ports, is_cluster_node
 from router.common.listeners import ListenError
 from router.common.log import logger
 from router.config import Config, set_failed
-from router.config.sizing import AUTO, default_shards, record_shard_count
+from router.config.sizing import asks_for_auto, default_shards, record_shard_count
 from router.control.durability.aof.recovery import Recovery
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
@@ -63,6 +63,9 @@ from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import PauseBudget
 from router.shape.busy_slots import Busy, is_worthwhile, plan_around
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 LOOK_SECONDS: Final = 0.05
 """How often to check whether the slot moves have finished."""
@@ -108,7 +111,7 @@ class Resizer:
         self._error = ""
         self._budget: PauseBudget | None = None  # only an automatic resize has one
 
-    def check(self, changes: dict[str, Any], in_exec: bool) -> None:
+    def check(self, changes: ConfigValues, in_exec: bool) -> None:
         """Raise SetError if the CONFIG SET `changes` cannot set `shards` now.
 
         A `shards` of 0 is replaced in `changes` by the count that uses the whole machine. `in_exec`
@@ -116,7 +119,7 @@ class Resizer:
         """
         if "shards" not in changes:
             return
-        if changes["shards"] == AUTO:
+        if asks_for_auto(changes):
             if self._config["cluster-enabled"]:
                 raise set_failed("shards", "'auto' is not supported in cluster mode")
             return
@@ -133,13 +136,13 @@ class Resizer:
                 "shards", "a slot is migrating or importing; finish that migration first"
             )
 
-    def has_to_wait(self, changes: dict[str, Any]) -> bool:
+    def has_to_wait(self, changes: ConfigValues) -> bool:
         """Return whether a CONFIG SET with `changes` must wait before it can add a shard.
 
         A shard cannot be added during an operation on the whole dataset, such as a save.
         """
-        count = changes.get("shards", AUTO)
-        adds = count != AUTO and count > len(self._supervisor.shards)
+        count = 0 if asks_for_auto(changes) else changes.get("shards", 0)
+        adds = count > len(self._supervisor.shards)
         return adds and self._scheduler.in_use(Resource.DATASET)
 
     def choose(self, number: int) -> int:

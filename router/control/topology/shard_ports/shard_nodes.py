@@ -20,12 +20,13 @@ from cluster.locked_file import NodesFileError
 from cluster.nodes import Identity, NodesFile, read_port_offsets, require_closed, resized
 from cluster.slot_map import Slots
 from protocol.settings.cluster_mode import is_cluster_node
-from router.common.listeners import ListenError, Listeners, Settings, Staged, of_node
+from router.common.listeners import ListenError, Listeners, Staged, of_node
 from router.common.log import logger
 from router.config import Config
 from sessions.cluster.cluster import BUS_PORT_DISTANCE, PORT_MAX
 
 if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
     from router.control.supervisor.plan import Plan
 
 
@@ -148,7 +149,7 @@ class ShardNodes:
         """Whether any slot is migrating between nodes key by key."""
         return self.file is not None and bool(self.file.open_slots)
 
-    def stage(self, settings: Settings) -> list[Staged]:
+    def stage(self, settings: ConfigValues) -> list[Staged]:
         """Bind the shard ports for the new `settings`, and return one staged change per shard.
 
         Nothing takes effect until `commit`. Raises ListenError.
@@ -166,7 +167,7 @@ class ShardNodes:
             raise
         return staged
 
-    def commit(self, staged: Sequence[Staged], settings: Settings) -> list[Listener]:
+    def commit(self, staged: Sequence[Staged], settings: ConfigValues) -> list[Listener]:
         """Switch to the listeners from `stage`, and return the old sockets that they replace.
 
         The caller must close those once no process uses them.
@@ -193,7 +194,7 @@ def _using(path: object) -> Iterator[None]:
         raise ListenError("nodes") from None
 
 
-def ports_of(settings: Settings, offsets: Sequence[int]) -> list[tuple[int, int]]:
+def ports_of(settings: ConfigValues, offsets: Sequence[int]) -> list[tuple[int, int]]:
     """Return (client port, cluster bus port) for the shard at each offset from the base ports.
 
     Logs and raises ListenError if there is no base port, or a port is out of range.

@@ -17,7 +17,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.memory_account import MemoryAccount
 from actors.ipc.messages import Compact, MeasureSlots, OnSlots, ShardMemory
@@ -38,6 +38,9 @@ from router.control.topology.retry import Immovable, Refused, ask
 from router.control.topology.slot_migration import needs
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.needs import EMPTY, SlotSize, Transfer, combined
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 NO_LIMIT: Final = sys.maxsize
 WAIT_SECONDS_MAX: Final = 5.0
@@ -232,7 +235,7 @@ class Limits:
                 "shard in between"
             )
         restart = f"save and restart the server with 'shards {count}'"
-        counts = {"io-workers": len(self._supervisor.workers), "shards": count}
+        counts: ConfigValues = {"io-workers": len(self._supervisor.workers), "shards": count}
         advised = footprint.advised_for(memory_bytes(), {**self._config.values, **counts})
         if count < running or self._used + growth <= (maxmemory or advised) <= advised:
             return f", lower maxmemory, or {restart}"

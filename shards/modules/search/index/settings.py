@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, fields
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from protocol.settings.typed import ConfigValues
 
 
 @dataclass(slots=True)
@@ -26,7 +28,7 @@ class SearchSettings:
     version: int = 0
     """Incremented on every change, to invalidate caches of parsed queries."""
 
-    def update(self, changes: Mapping[str, Any]) -> None:
+    def update(self, changes: ConfigValues) -> None:
         for field in fields(self):
             value = changes.get("search-" + field.name.replace("_", "-"))
             if value is not None:
