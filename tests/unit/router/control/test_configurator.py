@@ -1,0 +1,308 @@
+"""CONFIG SET reaches the components in an order that protects the AOF, whichever step fails."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock, Mock
+
+import pytest
+
+from actors.system.disk_queue import DATA_DISK
+from persistence.files.ownership import DirectoryInUse
+from router.common.listeners import ListenError
+from router.config import Config, SetError, set_failed
+from router.control.configurator import Configurator
+from router.control.durability.errors import SaveError
+from router.control.lifecycle.endpoint import Endpoint
+from router.control.maintenance.scheduler import Scheduler
+from router.control.settings import RouterSettings
+from router.control.topology.resizing.resizer import ResizeError
+from router.control.topology.retry import MoveError
+from router.control.user_changes import UserChanges
+from sessions.net.tls_context import TlsError
+
+START = """
+enable-protected-configs yes
+shards 2
+io-workers 1
+maxclients 10
+"""
+
+
+class Router:
+    """The router's components as mocks, which list their calls in `events` and fail on demand."""
+
+    def __init__(self, monkeypatch, tmp_path, appendonly):
+        monkeypatch.chdir(tmp_path)  # also undoes CONFIG SET dir
+        (tmp_path / "new").mkdir()
+        self.events, self.failures, self.broadcasts = [], {}, []
+        self.needs_logs = False
+        config = self.config = Config()
+        config.load(f"{START}appendonly {appendonly}")
+        commit = Config.commit
+
+        def store(config, changes):
+            self.step("store")()
+            commit(config, changes)
+
+        monkeypatch.setattr(Config, "commit", store)
+        monkeypatch.setattr(type(DATA_DISK), "drain", self.awaited("drain"))
+        supervisor = MagicMock(is_loading=False, shards=[Mock(), Mock()])
+        supervisor.workers = [Mock(leaving=True, is_stuck=False)]
+        supervisor.settlement.await_outcomes = self.awaited("await outcomes")
+        supervisor.settlement.needs_logs = lambda: self.step("needs logs?")() or self.needs_logs
+        supervisor.hand_listeners = self.awaited("hand over sockets")
+        supervisor.keep = self.awaited("resize workers")
+        supervisor.ask = AsyncMock(side_effect=lambda _, order, **__: self.step(order["op"])())
+        scheduler = Scheduler()
+        scheduler.wait_for = self.awaited("wait for AOF files")
+        sockets = Mock(abandon=self.step("close new sockets"))
+        listeners = Mock(stage=self.step("bind", sockets), commit=self.step("use sockets", []))
+        members = Mock(stage=Mock(return_value=[]), commit=Mock(return_value=[]))
+        place = Mock(claim_for=self.step("claim"), hold=self.step("hold"), stay=self.step("stay"))
+        acl = Mock(log=Mock(trim=self.step("trim ACL log")))
+        acl.set_password.return_value = {"op": "users", "changed": [1], "removed": []}
+        self.parts = SimpleNamespace(
+            config=config,
+            supervisor=supervisor,
+            scheduler=scheduler,
+            fanout=Mock(broadcast=self.broadcast),
+            settings=RouterSettings(config, supervisor, Mock(apply=self.step("dashboard"))),
+            stats=Mock(monitor=Mock(apply=self.step("slow log"))),
+            acl=acl,
+            users=UserChanges(supervisor, None),
+            endpoint=Endpoint(listeners, members, supervisor, config, Mock()),
+            saver=Mock(reconfigure=self.awaited("saver")),
+            rewriter=Mock(
+                place=place,
+                switched=lambda on: self.step("AOF on" if on else "AOF off")(),
+                begin_log=self.awaited("begin AOF"),
+            ),
+            moves=Mock(ownership=Mock(keep_map=self.awaited("keep slot map"))),
+            resizer=Mock(
+                has_to_wait=Mock(return_value=False),
+                admit=AsyncMock(),
+                favor=AsyncMock(),
+                resize=self.awaited("resize shards"),
+            ),
+            reshaper=Mock(configured=self.awaited("shard mode")),
+            placement=Mock(prepare=AsyncMock(return_value=False), busy_slots=AsyncMock()),
+            replication=Mock(reconfigure=self.awaited("replication")),
+            resync=Mock(is_active=False),
+            bus=Mock(configure=self.step("bus")),
+            member=None,
+            auto_maxmemory=Mock(resolve=self.step("auto maxmemory", {})),
+        )
+        self.configurator = Configurator(**vars(self.parts))
+
+    def step(self, name, result=None):
+        def call(*_, **__):
+            self.events.append(name)
+            if name in self.failures:
+                raise self.failures[name]
+            return result
+
+        return Mock(side_effect=call)
+
+    def awaited(self, name):
+        """Return a step that really suspends, so that other tasks could run meanwhile."""
+
+        async def call(*_, **__):
+            await asyncio.sleep(0)
+            self.step(name)()
+
+        return AsyncMock(side_effect=call)
+
+    async def broadcast(self, message):
+        self.broadcasts.append(dict(message["changes"]))
+        await self.awaited("broadcast")()
+
+    def change(self, line, **options):
+        words = line.encode().split()
+        return self.configurator.change(list(zip(words[::2], words[1::2], strict=True)), **options)
+
+    def set(self, line, **options):
+        asyncio.run(self.change(line, **options))
+
+
+@pytest.fixture
+def router_with(monkeypatch, tmp_path):
+    return lambda appendonly: Router(monkeypatch, tmp_path, appendonly)
+
+
+ALL = "port 7001 dir new requirepass secret appendfsync always io-workers 1 shards 3"
+COMMITTED = ["store", "hold", "use sockets", "bus", "slow log"]
+PUBLISHED = ["users", "shard mode", "trim ACL log", "auto maxmemory", "broadcast"]
+FINISHED = ["replication", "saver", "drain", "resize workers", "resize shards"]
+TURNING_ON = [
+    *("wait for AOF files", "bind", "claim", "dashboard", "AOF on", *COMMITTED, *PUBLISHED),
+    *("hand over sockets", "sync-all-logs", *FINISHED, "keep slot map", "begin AOF"),
+]
+TURNING_OFF = [
+    *("await outcomes", "wait for AOF files", "needs logs?", "bind", "claim", "dashboard"),
+    *("AOF off", *COMMITTED, *PUBLISHED, "hand over sockets", *FINISHED),
+]
+STAYING_ON = [
+    *("wait for AOF files", "bind", "claim", "dashboard", "stay", *COMMITTED, *PUBLISHED),
+    *("hand over sockets", "sync-all-logs", *FINISHED),
+]
+SWITCHES = [("no", "yes", TURNING_ON), ("yes", "no", TURNING_OFF), ("yes", "yes", STAYING_ON)]
+each_switch = pytest.mark.parametrize(("old", "new", "order"), SWITCHES, ids=["on", "off", "same"])
+
+
+def through(order, last):
+    return order[: order.index(last) + 1]
+
+
+@each_switch
+def test_a_change_of_everything_takes_its_steps_in_order(router_with, old, new, order):
+    router = router_with(old)
+    router.set(f"{ALL} appendonly {new}")
+    assert router.events == order
+    assert router.config["appendonly"] == (new == "yes")
+    assert router.broadcasts[0].items() <= router.config.values.items()
+
+
+def test_another_directive_does_not_wait_for_the_aof_or_touch_it(router_with):
+    router = router_with("yes")
+    router.set("timeout 5")
+    assert router.events == [
+        *("claim", "dashboard", "store", "bus", "slow log", "trim ACL log", "auto maxmemory"),
+        *("broadcast", "replication", "saver"),
+    ]
+    assert router.broadcasts == [{"timeout": 5}]
+
+
+@each_switch
+def test_nothing_else_runs_between_the_last_wait_and_the_commit(router_with, old, new, order):
+    """Otherwise a rewrite could begin to move the AOF's files, or a crash could need them."""
+    router = router_with(old)
+
+    async def scenario():
+        task = asyncio.create_task(router.change(f"{ALL} appendonly {new}"))
+        for _ in range(100):  # look after each turn of the event loop
+            await asyncio.sleep(0)
+            if "wait for AOF files" in router.events:
+                break
+        assert through(router.events, "slow log") == through(order, "slow log")
+        await task
+
+    asyncio.run(scenario())
+
+
+@each_switch
+@pytest.mark.parametrize(
+    ("step", "error", "blamed", "undone"),
+    [
+        ("bind", ListenError("tcp"), "port", []),
+        ("claim", DirectoryInUse(Path("new"), "Redis"), "dir", ["close new sockets", "hold"]),
+        (
+            "dashboard",
+            set_failed("dashboard-port", "in use"),
+            "dashboard-port",
+            ["close new sockets", "hold"],
+        ),
+    ],
+)
+def test_a_refused_stage_abandons_the_earlier_ones_and_changes_nothing(
+    router_with, tmp_path, old, new, order, step, error, blamed, undone
+):
+    router = router_with(old)
+    before = router.config.snapshot()
+    router.failures[step] = error
+    with pytest.raises(SetError, match=f"argument '{blamed}'"):
+        router.set(f"{ALL} appendonly {new}")
+    done = through(order, step)
+    assert router.events[: len(done)] == done
+    assert sorted(router.events[len(done) :]) == undone
+    assert (router.config.values, router.config.changed, Path.cwd()) == (before, set(), tmp_path)
+
+    router.failures.clear()
+    router.events.clear()
+    router.set("timeout 5")
+    assert not {"use sockets", "hold", "AOF on", "AOF off", "begin AOF"} & {*router.events}
+
+
+@pytest.mark.parametrize("part", ["resizer", "auto_maxmemory", "bus"])
+def test_a_failed_check_stages_nothing(router_with, part):
+    router = router_with("yes")
+    getattr(router.parts, part).check.side_effect = set_failed("port", "no")
+    with pytest.raises(SetError):
+        router.set("port 7001 appendonly no")
+    assert router.events == []
+
+
+def test_the_aof_stays_on_while_crash_recovery_needs_it(router_with):
+    router = router_with("yes")
+    router.needs_logs = True
+    with pytest.raises(SetError, match="Crash recovery still needs the AOF"):
+        router.set(f"{ALL} appendonly no")
+    assert router.events == through(TURNING_OFF, "needs logs?")
+    assert router.config["appendonly"]
+
+
+@pytest.mark.parametrize(
+    ("step", "error"), [("keep slot map", MoveError("full")), ("begin AOF", SaveError("full"))]
+)
+def test_an_aof_that_cannot_begin_is_turned_off_again(router_with, step, error):
+    router = router_with("no")
+    router.failures[step] = error
+    with pytest.raises(SetError, match="Unable to turn on AOF"):
+        router.set(f"{ALL} appendonly yes")
+    assert router.events == [*through(TURNING_ON, step), "AOF off", "store", "broadcast"]
+    assert router.broadcasts[1:] == [{"appendonly": False}]
+    assert (router.config["appendonly"], router.config["port"]) == (False, 7001)
+
+
+def test_a_failed_resize_restores_the_shard_count_and_keeps_the_rest(router_with):
+    router = router_with("yes")
+    router.failures["resize shards"] = ResizeError("no room")
+    with pytest.raises(SetError, match=r"'shards'\) - no room"):
+        router.set(f"{ALL} appendonly yes")
+    assert router.events == [*STAYING_ON, "store", "broadcast"]
+    assert router.broadcasts[1:] == [{"shards": 2}]
+    assert (router.config["shards"], router.config["port"]) == (2, 7001)
+
+
+@pytest.mark.parametrize("count", ["auto", "2"])
+def test_the_processes_get_a_count_for_shards_auto(router_with, count):
+    router = router_with("no")
+    router.set(f"shards {count}")
+    assert router.broadcasts == [{"shards": 2}]
+    router.parts.reshaper.configured.assert_awaited_once_with(auto=count == "auto")
+    assert "resize shards" not in router.events
+
+
+def test_the_broadcast_carries_a_derived_maxmemory(router_with):
+    router = router_with("no")
+    router.parts.auto_maxmemory.resolve.side_effect = [{"maxmemory": 1 << 30}]
+    router.set("maxmemory-auto yes")
+    assert router.broadcasts == [{"maxmemory-auto": True, "maxmemory": 1 << 30}]
+
+
+def test_the_groups_requirepass_leaves_the_default_user_alone(router_with):
+    router = router_with("no")
+    router.set("requirepass secret", keeps_users=True)
+    assert router.config["requirepass"] == "secret"
+    router.parts.acl.set_password.assert_not_called()
+
+
+def test_an_aof_that_is_turned_on_inside_exec_is_told_so(router_with):
+    router = router_with("no")
+    router.set("appendonly yes", in_exec=True)
+    router.parts.rewriter.begin_log.assert_awaited_once_with(True)
+
+
+def test_reloading_certificates_stores_nothing(router_with):
+    router = router_with("no")
+    asyncio.run(router.configurator.reload_certificates())
+    assert router.events == ["dashboard", "bus", "broadcast"]
+    assert router.broadcasts == [{"tls-cert-file": ""}]
+
+    router.events.clear()
+    router.parts.bus.check.side_effect = set_failed("tls-cert-file", "invalid")
+    with pytest.raises(TlsError, match="invalid"):
+        asyncio.run(router.configurator.reload_certificates())
+    assert router.events == []
