@@ -20,7 +20,7 @@ from replication.backlog import Backlog
 
 NO_ID: Final = "0" * 40
 HEARTBEAT: Final = b"\x06"
-"""Input for a replica that sends receipts (replica/acks.py), while the offset must not move.
+"""Input for a replica that sends receipts (see acks.py), while the offset must not move.
 
 It is sent only at an acknowledged offset, so never inside a command, and is no part of the stream.
 """

@@ -108,7 +108,7 @@ def load_program(config: Config) -> Program:
 
 def _replicator_main(boot: Boot, table: NativeTable) -> None:
     """Import the replicator in its own process, because most servers never start one."""
-    from replication.process.replicator import replicator_main
+    from router.replicator.replicator import replicator_main
 
     replicator_main(boot, table)
 

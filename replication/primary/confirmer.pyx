@@ -2,7 +2,7 @@
 
 One confirmation is in flight at a time, and covers all writes that were made before it began. Every
 piece of the stream ends with GETACK, so a replica acknowledges as soon as it has applied it. If
-that takes long, its *receipts* (replication/replica/acks) confirm what it has received.
+that takes long, its *receipts* (router/worker/replica/acks) confirm what it has received.
 
 A confirmation also renews the *lease*, without which no data is served. It counts from when the
 acknowledged GETACK was sent, because an acknowledgement can be delayed for any time.

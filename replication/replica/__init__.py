@@ -1,1 +1,4 @@
-"""Implements the replica's side: the link to the primary, the full sync and applying the stream."""
+"""Implements the replica's side of the protocol: the handshake, and splitting what arrives.
+
+router/worker/replica applies the result to the shards.
+"""

@@ -1,58 +1,20 @@
-"""Defines constants for SHARDIS.APPLY, and parses its reply.
+"""Defines constants for SHARDIS.APPLY.
 
 That internal command runs one shard's part of a batch of replicated commands.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
-
-from protocol.replies import elements
-from router.worker.transactions.merge import bulk
-from router.worker.transactions.shard_client import ShardLost
+from typing import Final
 
 APPENDS: Final = -1
 """A pseudo command ID for consecutive time series writes, such as TS.ADD, that run together.
 
-Its args are a list of (command ID, args), one for each write. See steps.py.
+Its args are a list of (command ID, args), one for each write.
+See router/worker/replica/steps.py.
 """
 APPLY: Final = b"SHARDIS.APPLY"
 ORDERED: Final = b"ORDERED"
 """The SHARDIS.APPLY option that returns keyspace events and messages instead of publishing them."""
 APPLIED: Final = b"*3\r\n$0\r\n\r\n*0\r\n*0\r\n"
-"""SHARDIS.APPLY's usual reply, in which all fields of `Outcome` are empty."""
-
-Failures = list[tuple[bytes, bytes]]
-"""The name and error of each command that failed."""
-
-
-class Outcome(NamedTuple):
-    exported: bytes
-    """The concatenated raw replies of the commands that were marked with the annotation `#>`."""
-    announcements: list[tuple[int, bytes]]
-    """With ORDERED: (a command's position in the batch, commands that publish its events)."""
-    failures: Failures
-
-
-def outcome_of(reply: bytes) -> Outcome:
-    """Parse a shard's reply to SHARDIS.APPLY, which runs a batch of the primary's commands.
-
-    Raises ShardLost if the reply is not an array.
-    """
-    if not reply.startswith(b"*"):
-        raise ShardLost
-    exported, announcements, failures = elements(reply) or []
-    return Outcome(
-        bulk(exported),
-        [(int(place), text) for place, text in _pairs(announcements)],
-        _pairs(failures),
-    )
-
-
-def strings(array: bytes) -> list[bytes]:
-    return [bulk(element) for element in elements(array) or ()]
-
-
-def _pairs(array: bytes) -> list[tuple[bytes, bytes]]:
-    words = strings(array)
-    return list(zip(words[::2], words[1::2], strict=True))
+"""SHARDIS.APPLY's usual reply, in which all three fields are empty."""

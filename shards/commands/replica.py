@@ -1,6 +1,6 @@
 """Implements the internal commands that apply a primary's data to a shard of a replica.
 
-They are sent by the replicator (replication/replica), the process that is connected to the primary.
+They are sent by the replicator (router/replicator), the process that is connected to the primary.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
         SHARDIS.APPLY batch [ORDERED]
 
     With ORDERED, keyspace events and pub/sub messages are returned instead of published.
-    replication/replica/parts describes the reply.
+    router/worker/replica/outcome describes the reply.
     """
     reply_outcome(reply, *ctx.replica.apply(args[1], is_ordered=len(args) > 2))
 

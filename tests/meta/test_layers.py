@@ -41,7 +41,8 @@ ROOMS = (
     ("shards.replica",),
     ("shards.process",),
     ("cluster",),
-    ("router", "replication"),
+    ("replication",),
+    ("router",),
     ("shardctl", "dashboard", "sentinel"),
     ("shardis",),
 )
@@ -55,7 +56,8 @@ FORBIDDEN = {
         "the router reads the command table, never the keyspace or types",
     ),
     "router.worker": (("router.control",), "the two processes share messages only"),
-    "router.control": (("router.worker",), "the two processes share messages only"),
+    "router.replicator": (("router.control",), "the two processes share messages only"),
+    "router.control": (("router.worker", "router.replicator"), "the processes share messages only"),
 }
 CYTHON_IMPORT = re.compile(
     r"^[ \t]*(?:from[ \t]+(?P<source>[.\w]+)[ \t]+c?import[ \t]+(?P<names>\([^)]*\)|[^\n]*)"
@@ -239,6 +241,8 @@ def test_a_planted_folder_cycle_is_found_without_a_module_cycle(folder: str) -> 
         ("shards/planted.pyi", "from router.config import Config\n"),
         ("router/planted.py", "from shards.keyspace import Keyspace\n"),
         ("router/planted.py", "from shards import types\n"),
+        ("replication/replica/planted.py", "from router.worker.host import Host\n"),
+        ("router/control/planted.py", "from router.replicator import replicator\n"),
         ("router/worker/planted.py", "from shards import types\n"),
         ("router/worker/dispatch/planted.pyx", "from router.control.admin import Admin\n"),
         ("router/control/planted.py", "if TYPE_CHECKING:\n    from ..worker import host\n"),

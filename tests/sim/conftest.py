@@ -7,11 +7,12 @@ import pytest
 
 from replication.primary import connection as served
 from replication.primary import full_sync, replicas
-from replication.process import replicator
-from replication.replica import connection, link
+from replication.replica import connection
 from router.control.replication import role
 from router.control.supervisor import requests
 from router.control.topology.slot_migration import copier, cutover, limits, mover
+from router.replicator import replicator
+from router.worker.replica import link
 from sessions.host import clients
 from shards.lane import pace
 from shards.migration import moving

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 
 from replication.history import History
-from replication.replica.applier import Applier
 from replication.replica.connection import LOST, Connection
 from replication.replica.errors import LinkError
 from replication.status import LinkStatus
+from router.worker.replica.applier import Applier
 from shards.replica.replica import ShardReplica
 from tests.sim.world import Options, World
 

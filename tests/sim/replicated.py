@@ -26,7 +26,6 @@ from protocol.reply import Reply
 from replication.history import Position
 from replication.primary.request import waits_path
 from replication.primary.waits import ClientsLink
-from replication.process.replicator import Replicator
 from replication.stream.recording import Recording
 from replication.stream.snapshot import CHUNK_BYTES, Rdb
 from router.config import Config
@@ -41,6 +40,7 @@ from router.control.replication.failover import Failover
 from router.control.replication.role import Replication
 from router.control.supervisor.child import Role
 from router.control.supervisor.supervisor import Supervisor
+from router.replicator.replicator import Replicator
 from router.worker.worker import Worker
 from sessions.host.guard import Guard
 from sessions.host.holding import Holding

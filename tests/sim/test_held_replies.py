@@ -15,8 +15,8 @@ from protocol.errors import UNCONFIRMED
 from replication import orders
 from replication.history import Position
 from replication.primary.waits import GETACK
-from replication.replica import applier
-from replication.replica.rounds import NotStarted
+from router.worker.replica import applier
+from router.worker.replica.rounds import NotStarted
 from tests.sim.peer import PORT, ModelPrimary, ModelReplica
 from tests.sim.primary import Script
 from tests.sim.replicated import Server

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from replication import orders
-from replication.process.replicator import UNUSED_SECONDS
+from router.replicator.replicator import UNUSED_SECONDS
 from tests.sim.peer import PORT, ModelReplica
 from tests.sim.replicated import Server
 

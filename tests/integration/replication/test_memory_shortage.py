@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from actors.system.disk_space import is_in_memory
-from replication.process.replicator import TICK_SECONDS
+from router.replicator.replicator import TICK_SECONDS
 from tests.production.meters import PeakMemory
 from tests.support.patience import attempts
 from tests.support.replicas import OK, ManualReplica, await_info, follow, info, running

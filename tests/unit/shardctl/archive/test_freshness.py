@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from replication.process import progress
 from replication.status import Status
+from router.replicator import progress
 from shardctl.backup import point_in_time
 from shardctl.backup.archive.objects import Mark
 from shardctl.backup.archive.source import has_current_offset

@@ -8,8 +8,9 @@ from operator import itemgetter
 
 from protocol.errors import CommandError
 from protocol.replies import replies
-from replication.replica.parts import APPLIED, APPLY, ORDERED, outcome_of
-from replication.replica.steps import run_step
+from replication.replica.parts import APPLIED, APPLY, ORDERED
+from router.worker.replica.outcome import outcome_of
+from router.worker.replica.steps import run_step
 from router.worker.transactions import async_transaction
 from router.worker.transactions.merge import integer
 from router.worker.transactions.scope import Shards

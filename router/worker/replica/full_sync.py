@@ -27,9 +27,9 @@ from persistence.rdb.loader import RdbError
 from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES, notices_of_sync
 from replication.replica.errors import BadData, LinkError, printable
-from replication.replica.loading import Loading, ask_router, check_metadata, new_splitter
 from replication.replica.payload import Payload
 from replication.replica.tasks import uninterrupted
+from router.worker.replica.loading import Loading, ask_router, check_metadata, new_splitter
 from shards.memory.heap import trim_memory
 
 if TYPE_CHECKING:

@@ -11,14 +11,14 @@ from actors.system.redaction import redacted
 from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES
 from replication.replica.errors import BadData, LinkError, PartlyApplied, TooLarge, printable
-from replication.replica.loading import ask_router
 from replication.replica.parts import APPLIED
-from replication.replica.rounds import (
-    LargeOperands, NotStarted, RoundRunner, failures_in, is_dependent,
-)
 from replication.replica.routing import Routing
 from replication.replica.splitter import Splitter
 from replication.replica.tasks import uninterrupted
+from router.worker.replica.loading import ask_router
+from router.worker.replica.rounds import (
+    LargeOperands, NotStarted, RoundRunner, failures_in, is_dependent,
+)
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython

@@ -9,7 +9,7 @@ from sessions.commands.replication import Handshake
 from sessions.core.session import Session
 
 if TYPE_CHECKING:
-    from replication.replica.link import PrimaryLink
+    from router.worker.replica.link import PrimaryLink
 
 
 class PrimaryClient:

@@ -1,9 +1,9 @@
 from collections.abc import Callable
 from typing import final
 
-from replication.replica.parts import Failures
 from replication.replica.round import Round
 from router.worker.host import Host
+from router.worker.replica.outcome import Failures
 from router.worker.transactions.transaction import Transaction
 from sessions.core.session import Session
 

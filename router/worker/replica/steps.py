@@ -15,8 +15,9 @@ from protocol.client.requests import encode
 from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.replies import replies
-from replication.replica.parts import APPENDS, APPLY, Outcome, outcome_of, strings
+from replication.replica.parts import APPENDS, APPLY
 from router.worker.commands.multi_shard import run_command
+from router.worker.replica.outcome import Outcome, outcome_of, strings
 from router.worker.transactions.merge import bulk, is_error
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards

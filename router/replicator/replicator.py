@@ -38,12 +38,12 @@ from replication.primary.lag import WriteLag
 from replication.primary.replicas import Replicas
 from replication.primary.request import status_path, sync_path, waits_path
 from replication.primary.waits import GETACK, ClientsLink, Waits
-from replication.process.primary_client import PrimaryClient
-from replication.process.progress import Progress
-from replication.replica.link import PrimaryLink
 from replication.spill import SpillDisk
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
+from router.replicator.primary_client import PrimaryClient
+from router.replicator.progress import Progress
+from router.worker.replica.link import PrimaryLink
 from router.worker.worker import HEAP_BLOCK_BYTES_MAX, Worker
 from sessions.core.session import Session
 from sessions.host.clients import EXCLUSIVE

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from protocol.client.requests import encode
 from replication.replica.errors import LinkError
-from replication.replica.loading import ask_router
+from router.worker.replica.loading import ask_router
 
 if TYPE_CHECKING:
     from actors.ipc.health import Health

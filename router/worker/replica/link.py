@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from actors.ipc.messages import AdmitPrimary
 from protocol.settings.cluster_mode import is_cluster_node
 from replication.replica import handshake
-from replication.replica.acks import Acks
-from replication.replica.applier import Applier
 from replication.replica.connection import Connection
 from replication.replica.errors import BadData, LinkError, PartlyApplied
-from replication.replica.full_sync import PREFIX, FullSync
-from replication.replica.loading import ask_router
 from replication.replica.tasks import uninterrupted
 from replication.status import LinkState, LinkStatus
+from router.worker.replica.acks import Acks
+from router.worker.replica.applier import Applier
+from router.worker.replica.full_sync import PREFIX, FullSync
+from router.worker.replica.loading import ask_router
 
 if TYPE_CHECKING:
     from actors.ipc.health import Health
