@@ -11,6 +11,7 @@
     module_options  maps `loadmodule` and FT.CONFIG options to directives
     reader          parses config files into lines, with Redis's error messages
     values          Config: the values, loading, CONFIG GET and SET
+    change          a CONFIG SET in progress, and the phases in which components act on it
     sizing          default shard and worker counts
     rewriter        CONFIG REWRITE
     saved_primary   removes `replicaof` from the config file
@@ -23,8 +24,8 @@ Annotate such a dict as `ConfigValues` (protocol/settings/typed.pyi), and a list
 CONFIG SET (router/control/configurator.py) updates them all in these steps:
 
 1. `Config.prepare` validates the new values, and changes nothing.
-2. `Endpoint.stage` prepares sockets and certificates, and `RouterSettings.apply` updates the
-   router. If either raises SetError, it must have changed nothing.
+2. The router's components check and stage the change. If one refuses, the others abandon theirs.
+   router/control/config_order.py lists their steps in this and the following phases.
 3. `Config.commit` stores the values. Any process that starts from now on gets them.
 4. The router broadcasts {"op": "config", "changes": changes}. Workers handle it in
    `Worker._apply`, and shards in `LiveConfig.apply`.

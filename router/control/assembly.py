@@ -33,6 +33,7 @@ from router.control.clients.busy_scripts import raise_if_busy
 from router.control.clients.monitor_stream import MonitorFeed
 from router.control.clients.refusals import Refusals
 from router.control.components import Components
+from router.control.config_order import certificates_order, config_set_order
 from router.control.configurator import Configurator
 from router.control.data_directory import follow_rename
 from router.control.durability.aof.audit import AofAudit
@@ -305,26 +306,15 @@ class Assembly(Components):
             lambda: page.total("limited_memory") - offers.evictable_bytes(page),
         )
         self.configurator = Configurator(
-            self.config,
-            self.supervisor,
-            self.scheduler,
-            self.fanout,
-            self.settings,
-            self.stats,
+            *core,
             self.acl,
             self.users,
-            self.endpoint,
-            self.saver,
             self.rewriter,
-            self.moves,
             self.resizer,
-            self.reshaper,
             self.placement,
-            self.replication,
             self.resync,
-            self.bus,
-            self.member,
-            self.auto_maxmemory,
+            config_set_order(self),
+            certificates_order(self),
         )
         if self.sharing is not None and self.member is not None:
             from router.control.group.shared_config.applier import Applier

@@ -15,6 +15,7 @@ from router.config.auto_memory import (
     is_automatic,
     log_automatic_maxmemory,
 )
+from router.config.change import Change
 from router.config.sizing import asks_for_auto
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.fanout import Fanout
@@ -70,6 +71,10 @@ class AutoMaxmemory:
                 f"maxmemory-auto would lower maxmemory to {wanted >> 20} MB, but {protected >> 20} "
                 "MB of data cannot be evicted. Provide more memory first",
             )
+
+    def configure(self, change: Change) -> None:
+        """Add `maxmemory` to a committed CONFIG SET, if that has changed the advice."""
+        change.values.update(self.resolve(change.values))
 
     def resolve(self, changes: ConfigValues) -> ConfigValues:
         """Update `maxmemory` after `changes` were committed. Return it if it had to change."""

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from protocol.commands import CommandTable
     from router.acl.users import Acl
     from router.config import Config
+    from router.control.auto_maxmemory import AutoMaxmemory
     from router.control.bus.bus import Bus
     from router.control.clients.client_pause import ClientPause
     from router.control.clients.monitor_stream import MonitorFeed
@@ -67,6 +68,7 @@ class Components:
     fanout: Fanout
     stats: ServerStats
     memory: MemoryMonitor
+    auto_maxmemory: AutoMaxmemory
     configurator: Configurator
     acl: Acl
     users: UserChanges

@@ -7,13 +7,10 @@ import contextlib
 import copy
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from actors.ipc.messages import Caller
-from actors.system.descriptors import fit_maxclients
-from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
-from persistence.files.ownership import DirectoryInUse
+from actors.system.disk_queue import CONFIG_DISK
 from protocol.errors import CommandError
 from protocol.settings.key_groups import RULES_KEPT
 from protocol.settings.words import text_of
@@ -21,38 +18,22 @@ from router.acl.saving import require_users
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
+from router.config.change import Change, Order
 from router.config.directives import lookup
-from router.config.endpoints import replacement_problem
 from router.config.scopes import SHARED
-from router.config.sizing import asks_for_auto, record_shard_count
+from router.config.sizing import asks_for_auto
 from router.control.durability.aof.rewriting import Rewriter
-from router.control.durability.errors import SaveError
-from router.control.durability.snapshots.saving import Saver
-from router.control.lifecycle.endpoint import Endpoint
-from router.control.lifecycle.workers import check_worker_count, resize_workers
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
-from router.control.replication.role import Replication
 from router.control.replication.sync_target import SyncTarget
-from router.control.settings import RouterSettings
 from router.control.shape.placement import Placement
-from router.control.shape.reshaper import Reshaper
-from router.control.stats.server_stats import ServerStats
-from router.control.supervisor.fanout import Fanout
-from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import ResizeError, Resizer
-from router.control.topology.retry import MoveError
-from router.control.topology.slot_migration.mover import SlotMover
 from router.control.user_changes import UserChanges
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.net.tls_context import TlsError
-from sessions.stats.slowlog import DIRECTIVES
 
 if TYPE_CHECKING:
     from protocol.settings.typed import ConfigValues
-    from router.control.auto_maxmemory import AutoMaxmemory
-    from router.control.bus.bus import Bus
-    from router.control.group.membership.member import Member
 
 
 @dataclass
@@ -60,23 +41,14 @@ class Configurator:
     config: Config
     supervisor: Supervisor
     scheduler: Scheduler
-    fanout: Fanout
-    settings: RouterSettings
-    stats: ServerStats
     acl: Acl
     users: UserChanges
-    endpoint: Endpoint
-    saver: Saver
     rewriter: Rewriter
-    moves: SlotMover
     resizer: Resizer
-    reshaper: Reshaper
     placement: Placement
-    replication: Replication
     resync: SyncTarget
-    bus: Bus | None
-    member: Member | None
-    auto_maxmemory: AutoMaxmemory
+    order: Order  # of CONFIG SET
+    certificates_order: Order
 
     def __post_init__(self) -> None:
         self._shard_count_lock = asyncio.Lock()
@@ -191,20 +163,12 @@ class Configurator:
     async def reload_certificates(self) -> None:
         """Make every process reload the TLS files. Raises TlsError if they are invalid."""
         async with self.scheduler.run(Operation.CONFIGURE):
-            # Reapply the current value, but skip `config.commit`. That would mark the directive as
-            # changed at run time, and an upgrade would pass it on to the new version.
-            same = self.config.subset(["tls-cert-file"])
+            same = Change(self.config.subset(["tls-cert-file"]))
             try:
-                if self.bus is not None:
-                    self.bus.check(same)
-                staged = self.endpoint.stage(same)
-                self.settings.apply(same)
+                self.certificates_order.check(same)
+                await self.certificates_order.apply(same)
             except SetError as error:
                 raise TlsError(str(error)) from None
-            self.endpoint.commit(staged)
-            if self.bus is not None:
-                self.bus.configure(same)
-            await self.fanout.broadcast({"op": "config", "changes": same})
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
         """Start removing the shard with index `number`. Raises ResizeError, SetError.
@@ -254,117 +218,13 @@ class Configurator:
         # `appendonly` decides which files a restarting shard loads.
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
         changes = self.config.prepare(pairs, local, is_loading, inherited=inherited)
-        auto = self.reshaper.active
-        check_worker_count(self.supervisor, changes, in_exec, auto=auto, config=self.config)
-        self.resizer.check(changes, in_exec)
-        self.auto_maxmemory.check(changes)
-        name: Literal["sentinel-addresses", "sentinel-servers"]
-        for name in ("sentinel-addresses", "sentinel-servers"):
-            if name not in changes:
-                continue
-            running = self.member.roster.running if self.member else []
-            if problem := replacement_problem(self.config[name], changes[name], running):
-                raise set_failed(name, problem)
-        if self.bus is not None:
-            self.bus.check(changes)
+        self.order.check(Change(changes, in_exec))
         return changes
 
     async def _change(
         self, changes: ConfigValues, in_exec: bool, keeps_users: bool = False
     ) -> None:
-        moves_files = not changes.keys().isdisjoint(("appendonly", "dir"))
-        disables_aof = not changes.get("appendonly", True)
-        if disables_aof:
-            await self.supervisor.settlement.await_outcomes()
-        if moves_files:
-            await self.scheduler.wait_for(Resource.AOF_FILES)  # the last await before the commit
-        if disables_aof and self.supervisor.settlement.needs_logs():
-            raise set_failed(
-                "appendonly",
-                "Crash recovery still needs the AOF. Retry once all processes are up.",
-            )
-        shards = self.config["shards"]
-        if turns_auto := asks_for_auto(changes):
-            changes["shards"] = shards
-        fit_maxclients(changes, self.config.values)
-        staged = self.endpoint.stage(changes)
-        try:
-            self._claim_directory(changes)
-            self.settings.apply(changes)
-        except SetError:
-            staged.abandon()
-            if moves_files:
-                self.rewriter.place.hold()
-            raise
-        switched = "appendonly" in changes and changes["appendonly"] != self.config["appendonly"]
-        if switched:
-            self.rewriter.switched(changes["appendonly"])
-        elif self.config["appendonly"] and "dir" in changes:
-            self.rewriter.place.stay(Path(changes["dir"]))
-        self.config.commit(changes)
-        if moves_files:
-            self.rewriter.place.hold()
-        self.endpoint.commit(staged)
-        if self.bus is not None:
-            self.bus.configure(changes)
-        self.stats.monitor.apply(self.config.subset(DIRECTIVES))
-        if "requirepass" in changes and not keeps_users:
-            if rules := self.users.shared_rules(DEFAULT_USER):
-                self.acl.set_user(DEFAULT_USER, rules)
-            await self.users.publish_users(self.acl.set_password(changes["requirepass"]))
-        if "shards" in changes:
-            await self.reshaper.configured(auto=turns_auto)
-        self.acl.log.trim(self.config["acllog-max-len"])
-        changes |= self.auto_maxmemory.resolve(changes)
-        await self.fanout.broadcast({"op": "config", "changes": changes})
-        await self.endpoint.hand_over(staged)
-        if changes.get("appendfsync") == "always" and self.config["appendonly"]:
-            # Fsync all AOFs, so that no later write depends on an unsynced write of another shard.
-            await self.supervisor.ask(
-                self.supervisor.shards, {"op": "sync-all-logs"}, patient=False
-            )
-        await self.replication.reconfigure()
-        await self.saver.reconfigure()
-        if moves_files:
-            await DATA_DISK.drain()
-        if "io-workers" in changes:
-            await resize_workers(self.supervisor, changes["io-workers"])
-            follow_process_count(self.config, self.supervisor)
-        if changes.get("shards", shards) != shards:
-            await self._resize_shards(changes["shards"])
-        if switched and changes["appendonly"]:
-            await self._begin_log(in_exec)
-
-    def _claim_directory(self, changes: ConfigValues) -> None:
-        try:
-            self.rewriter.place.claim_for(changes)
-        except DirectoryInUse as error:
-            name = next(one for one in ("dir", "appendonly", "save") if one in changes)
-            raise set_failed(name, str(error)) from None
-
-    async def _resize_shards(self, count: int) -> None:
-        try:
-            await self.resizer.resize(count)
-        except ResizeError as error:
-            present = {"shards": len(self.supervisor.shards)}
-            record_shard_count(self.config, present["shards"])
-            await self.fanout.broadcast({"op": "config", "changes": present})
-            raise set_failed("shards", str(error)) from None
-
-    async def _begin_log(self, in_exec: bool) -> None:
-        """Enable the AOF. On failure, set appendonly back to no and raise SetError.
-
-        Inside an EXEC (`in_exec`), the initial AOF rewrite is only scheduled, and starts later.
-        """
-        try:
-            await self.moves.ownership.keep_map()
-            await self.rewriter.begin_log(in_exec)
-        except MoveError, SaveError:
-            off: ConfigValues = {"appendonly": False}
-            self.rewriter.switched(False)
-            self.config.commit(off)
-            await self.fanout.broadcast({"op": "config", "changes": off})
-            raise set_failed("appendonly", "Unable to turn on AOF. Check server logs.") from None
+        await self.order.apply(Change(changes, in_exec, keeps_users))
 
 
 def _names_shards(pairs: list[tuple[bytes, bytes]]) -> bool:

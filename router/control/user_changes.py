@@ -9,9 +9,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from actors.ipc.messages import Caller, ChangeUsers
+from router.config.change import Change
 from router.control.supervisor.supervisor import Supervisor
+from sessions.acl.accounts import DEFAULT_USER
 
 if TYPE_CHECKING:
+    from router.acl.users import Acl
     from router.control.group.shared_config.sharing import Sharing
 
 
@@ -54,6 +57,13 @@ class UserChanges:
         if rules is not None and b"reset" not in map(bytes.lower, rules):
             self.sharing.require_shared_user(user)
         return self.sharing.state.shared_rules(user)
+
+    async def apply_password(self, acl: Acl, change: Change) -> None:
+        """Give the default user the `requirepass` of a committed CONFIG SET."""
+        if "requirepass" in change.values and not change.keeps_users:
+            if rules := self.shared_rules(DEFAULT_USER):
+                acl.set_user(DEFAULT_USER, rules)
+            await self.publish_users(acl.set_password(change.values["requirepass"]))
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Send an ACL change to this server's processes, and record it for the sentinel group.

@@ -31,7 +31,7 @@ NOT_TLS: Final = "Unable to update TLS configuration. Check server logs."
 
 
 @dataclass(slots=True)
-class Change:
+class _Prepared:
     """New listeners and TLS settings prepared for a CONFIG SET, to be committed or abandoned."""
 
     sockets: Staged | None = None
@@ -57,14 +57,15 @@ class Endpoint:
     _supervisor: Supervisor
     _config: Config
     certificates: CertificateWatcher
+    _prepared: _Prepared = field(default_factory=_Prepared)  # by the CONFIG SET in progress
 
-    def stage(self, changes: ConfigValues) -> Change:
+    def stage(self, changes: ConfigValues) -> None:
         """Bind the sockets and load the certificates that `changes` needs, without using them yet.
 
-        Return the Change to pass to `commit`. On SetError, nothing has changed.
+        Call `commit` or `abandon` next. On SetError, nothing has changed.
         """
         settings: ConfigValues = {**self._config.values, **changes}
-        change = Change()
+        change = _Prepared()
         if changes_tls := not tls_context.DIRECTIVES.isdisjoint(changes):
             change.tls_files = file_versions(settings)
         if settings["tls-port"] and (self._supervisor.plan.tls is None or changes_tls):
@@ -83,15 +84,23 @@ class Endpoint:
                 if port in changes and "bind" not in changes:
                     raise set_failed(port, NOT_LISTENING) from None
                 raise set_failed("bind", NOT_BOUND) from None
-        return change
+        self._prepared = change
 
-    def commit(self, change: Change) -> None:
-        """Switch the router to the sockets and TLS context that `stage` prepared in `change`.
+    def abandon(self) -> None:
+        """Discard what `stage` prepared."""
+        self._take_prepared().abandon()
+
+    def _take_prepared(self) -> _Prepared:
+        prepared, self._prepared = self._prepared, _Prepared()
+        return prepared
+
+    def commit(self) -> None:
+        """Switch the router to the sockets and TLS context that `stage` prepared.
 
         Update the configuration first. Child processes that are already running get the sockets
         only when `hand_over` is called.
         """
-        plan = self._supervisor.plan
+        change, plan = self._prepared, self._supervisor.plan
         if change.tls_files is not None:
             self.certificates.loaded = change.tls_files
         if change.tls_files is not None or change.context is not None:
@@ -118,11 +127,12 @@ class Endpoint:
         await self._supervisor.hand_listeners(list(self._supervisor.workers))
         return True
 
-    async def hand_over(self, change: Change) -> None:
+    async def hand_over(self) -> None:
         """Pass the new listeners to the running processes, then close the replaced ones.
 
         The processes must already have the new directive values.
         """
+        change = self._take_prepared()
         if change.sockets is None:
             return
         accepting = list(self._supervisor.workers)

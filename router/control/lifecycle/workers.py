@@ -13,7 +13,9 @@ from actors.system.footprint import PROCESS_BYTES, room_to_grow
 from router.common.log import logger
 from router.config import Config, set_failed
 from router.config.auto_memory import lent_bytes
+from router.config.change import Change
 from router.config.sizing import default_workers
+from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
 
 if TYPE_CHECKING:
@@ -48,6 +50,12 @@ def check_worker_count(
         raise set_failed(
             "io-workers", f"the new workers need {needed >> 20} MB of free memory{beside}"
         )
+
+
+async def apply_worker_count(config: Config, supervisor: Supervisor, change: Change) -> None:
+    if "io-workers" in change.values:
+        await resize_workers(supervisor, change.values["io-workers"])
+        follow_process_count(config, supervisor)
 
 
 async def resize_workers(supervisor: Supervisor, count: int) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import fields
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -13,6 +15,8 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.files.ownership import DirectoryInUse
 from router.common.listeners import ListenError
 from router.config import Config, SetError, set_failed
+from router.control.auto_maxmemory import AutoMaxmemory
+from router.control.config_order import certificates_order, config_set_order
 from router.control.configurator import Configurator
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.endpoint import Endpoint
@@ -95,7 +99,10 @@ class Router:
             member=None,
             auto_maxmemory=Mock(resolve=self.step("auto maxmemory", {})),
         )
-        self.configurator = Configurator(**vars(self.parts))
+        parts = self.parts
+        parts.auto_maxmemory.configure = partial(AutoMaxmemory.configure, parts.auto_maxmemory)
+        parts.order, parts.certificates_order = config_set_order(parts), certificates_order(parts)
+        self.configurator = Configurator(*(getattr(parts, x.name) for x in fields(Configurator)))
 
     def step(self, name, result=None):
         def call(*_, **__):
