@@ -13,7 +13,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from shardctl.common.escaping import printable
@@ -159,9 +159,6 @@ def _checked(reply: Any) -> Any:
     return reply
 
 
-Found = TypeVar("Found")
-
-
 class TooManyAttempts(Exception):
     """Too many sign-in attempts from one client address are queued."""
 
@@ -186,7 +183,7 @@ class Gate:
     def __init__(self) -> None:
         self._turns: dict[str, Turn] = {}
 
-    async def attempt(self, origin: str, enter: Callable[[], Awaitable[Found]]) -> Found:
+    async def attempt[Found](self, origin: str, enter: Callable[[], Awaitable[Found]]) -> Found:
         """Run the sign-in function `enter` and return its result.
 
         First wait for earlier attempts from the client address `origin` to finish. Raises

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from protocol.declaration import Command as Command
 from protocol.declaration import DeclarationError as DeclarationError
@@ -28,11 +28,10 @@ from protocol.strategies import Request as Request
 from protocol.strategies import Response as Response
 from protocol.strategy_rules import check_references, check_strategy
 
-Handler = TypeVar("Handler", bound=Callable[..., Any])
 NO_FLAGS = F(0)
 
 
-def command(
+def command[Handler: Callable[..., Any]](
     name: str,
     *,
     arity: int,

@@ -27,13 +27,11 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 JOBS_MAX: Final = 4096
 """The queue length limit. Further jobs fail with EBUSY."""
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _log = logging.getLogger("shardis")
 
@@ -56,7 +54,9 @@ class DiskQueue:
     def is_busy(self) -> bool:
         return bool(self._jobs)
 
-    def run(self, job: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
+    def run[**P, T](
+        self, job: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> asyncio.Future[T]:
         """Queue `job` immediately, and return a future for its result or exception."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         with self._lock:
@@ -72,7 +72,7 @@ class DiskQueue:
             self._start()
         return future
 
-    def post(self, job: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def post[**P](self, job: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Queue a job without waiting for its result. A failure is logged.
 
         Before there is an event loop, the job runs at once.

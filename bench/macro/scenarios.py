@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from bench.macro import load, process
 from bench.macro.servers import Server, ServerFailed, Variant
@@ -22,9 +22,6 @@ from bench.macro.targets import BASELINE
 TESTS = ("SET", "GET", "INCR")
 MEMORY_VALUE_BYTES = 10
 SETTLE_SECONDS = 2.0
-
-Params = ParamSpec("Params")
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +53,7 @@ class Session:
         self.servers: dict[str, Server] = {}
         self.failed: dict[str, str] = {}
 
-    def attempt(
+    def attempt[**Params, Result](
         self,
         name: str,
         action: Callable[Params, Result],

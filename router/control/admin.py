@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from actors.ipc.messages import Caller, RunAdmin
 from protocol import commands
@@ -63,10 +63,10 @@ class Call:
 Handler = Callable[..., Awaitable[None]]
 """A command handler. Its parameters are `call` and the components that it uses (components.py)."""
 
-H = TypeVar("H", bound=Handler)
 
-
-def admin_command(name: str, group: str = "server", **declaration: Any) -> Callable[[H], H]:
+def admin_command[H: Handler](
+    name: str, group: str = "server", **declaration: Any
+) -> Callable[[H], H]:
     """Declare a command that runs in the router. See `protocol.commands.command`."""
     return commands.command(name, group=group, place=Place.ADMIN, **declaration)
 

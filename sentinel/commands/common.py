@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from protocol.commands import F, Handler, Place, command
+from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, CommandError
 from protocol.numbers import parse_int64
 from protocol.reply import Reply
@@ -18,7 +18,9 @@ Caller = dict[str, Any]
 NOT_SAVED: Final = b"ERR Failed to save config file. Check server logs."
 
 
-def subcommand(name: str, arity: int, flags: F = F.ADMIN) -> Callable[[Handler], Handler]:
+def subcommand[Handler: Callable[..., Any]](
+    name: str, arity: int, flags: F = F.ADMIN
+) -> Callable[[Handler], Handler]:
     return command(
         f"SENTINEL|{name}", arity=arity, flags=flags, place=Place.ADMIN, group="sentinel"
     )

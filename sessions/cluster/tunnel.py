@@ -5,11 +5,9 @@ from __future__ import annotations
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 READ_BYTES: Final = 64 << 10
-
-T = TypeVar("T")
 
 
 class Tunnel:
@@ -39,7 +37,7 @@ class Tunnel:
     async def receive(self, timeout_ms: int) -> bytes:
         return await self._complete(partial(self._tls.read, READ_BYTES), timeout_ms)
 
-    async def _complete(self, operation: Callable[[], T], timeout_ms: int) -> T:
+    async def _complete[T](self, operation: Callable[[], T], timeout_ms: int) -> T:
         while True:
             try:
                 result = operation()

@@ -14,7 +14,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
 from actors.ipc.messages import Caller, ToRouter
@@ -41,8 +41,6 @@ SYNCS = frozenset({"SYNC", "PSYNC"})
 ORDER_POLL_SECONDS = 0.001
 
 NOT_INSIDE = b"-ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client\r\n"
-
-T = TypeVar("T")
 
 
 class Unanswerable(Exception):
@@ -211,7 +209,7 @@ class Barriers:
             subscriptions.leave(session)
         return reply
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine as a background task, keeping a reference until it is done."""
         task = self.loop.create_task(coroutine)
         self.tasks.add(task)

@@ -18,7 +18,7 @@ import re
 import ssl
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import click
 from click.core import ParameterSource
@@ -39,8 +39,6 @@ EXIT_UNREACHABLE: Final = 3
 EXIT_REFUSED: Final = 4
 TIMEOUT_SECONDS_MAX: Final = 2**32
 
-Command = TypeVar("Command", bound=Callable[..., Any])
-
 
 def parsed_by(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Parameter, str], Any]:
     """Return an option callback that reports the ValueError of `parse` as a usage error."""
@@ -54,7 +52,9 @@ def parsed_by(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Par
     return callback
 
 
-def count_option(default: int, allowed: click.IntRange, text: str) -> Callable[[Command], Command]:
+def count_option[Command: Callable[..., Any]](
+    default: int, allowed: click.IntRange, text: str
+) -> Callable[[Command], Command]:
     """Return a decorator that adds the -n/--count option, with `text` as its help."""
     shown = default != 0
     return click.option(

@@ -136,7 +136,7 @@ def _resolve(wall: datetime, zone: tzinfo | None) -> int:
     return first
 
 
-class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
+class Duration(click.ParamType[float]):
     """A click option type that converts a duration such as `1h30m` to a number of `unit`s.
 
     For example, with `unit="ms"`, both `2s` and `2000` give 2000. `minimum` and `maximum` are in
@@ -188,7 +188,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         return format_duration(number * self._unit_ms / 1000)
 
 
-class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
+class Time(click.ParamType[int]):
     """An option type that converts a point in time to Unix seconds.
 
     To show how the value was understood, it prints the resulting local time to stderr. It prints

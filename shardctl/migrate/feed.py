@@ -11,7 +11,7 @@ import time
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from persistence.aof.backup import mapped
 from persistence.rdb.loader import RdbError
@@ -29,7 +29,6 @@ from shardctl.migrate.servers import MigrationError, SourceChanged
 if TYPE_CHECKING:
     from protocol.settings.typed import ConfigValues
 
-Result = TypeVar("Result")
 
 ARGUMENT_BYTES_MAX: Final = 4 << 30
 ACK_SECONDS: Final = 0.25
@@ -206,7 +205,7 @@ class Feed(threading.Thread):
             copy.result()
         whole.unlink()
 
-    def _converse(self, steps: Generator[bytes, bytes, Result]) -> Result:
+    def _converse[Result](self, steps: Generator[bytes, bytes, Result]) -> Result:
         request = next(steps)
         while True:
             self._link.send(request)

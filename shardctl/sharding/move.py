@@ -19,7 +19,7 @@ from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
-from shardctl.common.options import EXIT_NO, Command, print_json, print_result, server_command
+from shardctl.common.options import EXIT_NO, print_json, print_result, server_command
 
 LOOK_SECONDS: Final = 0.1
 RANGE: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?", re.ASCII)
@@ -58,7 +58,7 @@ def read_rate(context: click.Context, parameter: click.Parameter, text: str | No
     return size
 
 
-def pace_options(function: Command) -> Command:
+def pace_options[Command: Callable[..., Any]](function: Command) -> Command:
     """Add --max-rate and --pipeline, which throttle a slot migration, to a subcommand."""
     slowly = click.option(
         "--max-rate",

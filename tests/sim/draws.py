@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TypeVar
 
-T = TypeVar("T")
 POOL_MAX = 21  # `Random.sample` uses another algorithm for some longer sequences
 
 
@@ -24,7 +22,7 @@ class Draws(Random):
             pass
         return start + drawn
 
-    def sample(self, population: Sequence[T], k: int) -> list[T]:  # type: ignore[override]
+    def sample[T](self, population: Sequence[T], k: int) -> list[T]:  # type: ignore[override]
         if not 0 <= k <= len(population) <= POOL_MAX:
             return super().sample(population, k)
         pool, chosen = list(population), []

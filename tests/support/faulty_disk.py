@@ -27,13 +27,12 @@ import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.support import processes
 from tests.support.servers import STOP_SECONDS, Server
 
 HUNG_SECONDS = 1e6
-AnyServer = TypeVar("AnyServer", bound=Server)
 Keep = Callable[[Path, int, int], int]
 """Chooses a file's size after a power failure, given its path, synced size and current size."""
 
@@ -87,7 +86,7 @@ class FaultyDisk:
         preload = ":".join(filter(None, [os.environ.get("LD_PRELOAD"), _library()]))
         return ["env", f"LD_PRELOAD={preload}", f"FAULTY_DISK={self._control}"]
 
-    def attach(self, server: AnyServer) -> AnyServer:
+    def attach[AnyServer: Server](self, server: AnyServer) -> AnyServer:
         """Make a server use this disk from its next start."""
         command = server.command
         server.command = lambda: [*self.prefix, *command()]  # type: ignore[method-assign]

@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class EventQueue:
@@ -27,7 +24,7 @@ class EventQueue:
         else:
             event()
 
-    def submit(self, event: Callable[[], T]) -> asyncio.Future[T]:
+    def submit[T](self, event: Callable[[], T]) -> asyncio.Future[T]:
         """Post an event, and return a future for its result.
 
         Cancelling the future drops the event if it has not run yet.

@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import AdmitPrimary
 from protocol.settings.cluster_mode import is_cluster_node
@@ -41,7 +41,6 @@ that arrive before its RDB child process has exited.
 """
 SHARD_RESTARTED: Final = "A shard restarted during the handshake, a full sync is needed"
 
-T = TypeVar("T")
 logger = logging.getLogger("shardis")
 
 
@@ -218,7 +217,7 @@ class PrimaryLink:
         if resync is not None and not resync.is_full and not history.resumable:
             raise LinkError(SHARD_RESTARTED)
 
-    async def _converse(self, dialog: Generator[bytes, bytes, T]) -> T:
+    async def _converse[T](self, dialog: Generator[bytes, bytes, T]) -> T:
         request = next(dialog)
         while True:
             self._connection.send(request)

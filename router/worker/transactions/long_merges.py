@@ -5,7 +5,7 @@ from __future__ import annotations
 from asyncio import Lock, sleep
 from collections.abc import Callable
 from time import thread_time
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from greenlet import getcurrent, greenlet
 
@@ -21,8 +21,6 @@ SLICE_SECONDS: Final = 0.003
 PAUSE_SECONDS: Final = 0.001
 """The pause between slices, long enough for other clients to make a round trip to a shard."""
 
-T = TypeVar("T")
-
 
 class LongMerges:
     """Merges large replies in time slices.
@@ -37,7 +35,7 @@ class LongMerges:
         """Whether replies of this total size are large enough to be merged in time slices."""
         return reply_bytes > INLINE_BYTES_MAX
 
-    async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
+    async def run[T](self, merge: Callable[[], T], client: Session | None = None) -> T:
         """Call `merge` and return its result, pausing it regularly to serve other clients.
 
         `merge` can pause only where it calls a checkpoint function (protocol/checkpoints), so it

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from lua.runaways import Runaways
 from protocol.commands import Command, F, Response, allows_rollback, is_reversible
@@ -39,8 +39,6 @@ CONFLICTS_MAX: Final = 16
 
 It is higher, because a script may have a conflict on each of its keys.
 """
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +98,7 @@ class Shards(Caller):
         self.transaction = AsyncTransaction(self.context, locks, needs.mode, self)
         return self.transaction
 
-    async def transact(self, needs: Needs, body: Callable[[], Awaitable[T]]) -> T:
+    async def transact[T](self, needs: Needs, body: Callable[[], Awaitable[T]]) -> T:
         """Run `body` in a transaction with the locks in `needs`, and return its result.
 
         Whenever `body` raises NeedsMore, roll back and retry with more locks.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Keys
 from protocol.errors import CommandError, wrong_count
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from shards.modules.json.replies import Answer
     from shards.modules.json.selection import Address, Match
 
-Result = TypeVar("Result")
 
 READS: Final[dict[str, Any]] = {
     "flags": F.READONLY,
@@ -120,7 +119,7 @@ class Update:
         if error and path.is_legacy and not self.matches:
             raise CommandError(error)
 
-    def fold(
+    def fold[Result](
         self, read: Callable[[Match], Result], step: Callable[[Result], Result]
     ) -> tuple[dict[Address, Result], list[Result]]:
         """Compute `step(read(match))` for each value to update, without changing the document.
@@ -141,7 +140,7 @@ class Update:
             self._ctx.changed(self._key, event)
             log_write(self._ctx, self._key, self.path, len(self.targets) > len(self.matches))
 
-    def per_match(self, results: Sequence[Result]) -> list[Result | None]:
+    def per_match[Result](self, results: Sequence[Result]) -> list[Result | None]:
         """Expand `results`, which has one item per updated value, to one item per path match.
 
         A match that was skipped because of its JSON type gets None.

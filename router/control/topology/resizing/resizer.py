@@ -34,7 +34,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from actors.ipc.messages import HandoverStep
 from actors.system.disk_queue import DATA_DISK
@@ -74,7 +74,6 @@ RETRY_SECONDS: Final = 5.0
 ATTEMPTS_MAX: Final = 3
 
 NO_PORT: Final = "can't listen on the new shard's port. Check server logs."
-T = TypeVar("T")
 
 
 class ResizeError(Exception):
@@ -370,7 +369,7 @@ class Resizer:
             raise StartError(f"{shard.name} exited during startup")
 
     async def _prepare_generation(self) -> Step:
-        async def retriable(step: Callable[[], Awaitable[T]]) -> T:
+        async def retriable[T](step: Callable[[], Awaitable[T]]) -> T:
             try:
                 return await step()
             except SaveError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pyroaring import BitMap
 
@@ -41,7 +41,6 @@ LOADED_CHUNK_ROWS = 4096
 EAGER_PAGE_ROWS = 128
 """Up to this page size, loading a full page on every shard is cheaper than another round trip."""
 CACHED_QUERY_BYTES_MAX = 64 << 10
-T = TypeVar("T")
 
 
 def survey(view: View, plan: Plan) -> Any:
@@ -177,7 +176,7 @@ class _Source:
             self.budget.require(held)
         return step.candidates(joined(tables))
 
-    def _chunks(self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
+    def _chunks[T](self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
         """Load the documents `ids` in chunks, and yield `reduce(table)` for each chunk.
 
         This shard's APPLY and FILTER steps are run on each table first. An empty `ids` counts as

@@ -6,7 +6,6 @@ import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from time import monotonic
-from typing import TypeVar
 
 from protocol.errors import CommandError
 from shards.modules.search.expressions.literals import exceeded as exceeded
@@ -29,7 +28,6 @@ RETURNED_FIELDS_MAX = 4096
 RESULT_BYTES_MAX = 256 << 20
 """The size limit for the content that one shard returns for one query."""
 ITEMS_PER_CHECK = 1024
-T = TypeVar("T")
 
 TIMED_OUT = b"Timeout limit was reached"
 EXPANSIONS_CUT = b"Max prefix expansions limit was reached"
@@ -76,7 +74,7 @@ class Deadline:
         if monotonic() > self.at:
             raise QueryTimeoutError(b"ERR " + TIMED_OUT)
 
-    def checked(self, items: Iterable[T]) -> Iterator[T]:
+    def checked[T](self, items: Iterable[T]) -> Iterator[T]:
         """Yield `items`, checking the deadline once every ITEMS_PER_CHECK items."""
         remaining = iter(items)
         while chunk := list(islice(remaining, ITEMS_PER_CHECK)):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from persistence.rdb.definitions import RESTORE, SKIPPED, SNAPSHOT
 from persistence.rdb.module_fields import read_module_fields
@@ -11,8 +11,6 @@ from protocol.errors import CommandError
 from protocol.numbers import parse_int64
 from shards.modules.search.schema.parser import quoted, unsupported
 from shards.modules.search.schema.synonyms import update_command
-
-T = TypeVar("T")
 
 VERSIONS: Final = range(18, 28)
 """The supported encodings: RediSearch 2.2 to 8.10. Older ones number the languages differently."""
@@ -154,7 +152,7 @@ class Decoder:
             *([b"FT.ALIASADD", alias, name] for alias in aliases),
         ]
 
-    def _next(self, kind: type[T]) -> T:
+    def _next[T](self, kind: type[T]) -> T:
         if isinstance(field := self._fields.pop(), kind):
             return field
         raise ValueError("a field of another kind")
