@@ -18,6 +18,7 @@ import select
 import socket
 from typing import Final, cast
 
+from protocol.addresses import split_address
 from protocol.knobs import knob
 from protocol.settings.words import text_of
 from replication.primary.request import SyncRequest, enable_nagle
@@ -80,7 +81,7 @@ async def relay_replica(host: Barriers, session: Session, args: list[bytes], pat
 
 
 def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> SyncRequest:
-    ip = handshake.ip or session.address.rpartition(":")[0].strip("[]")
+    ip = handshake.ip or split_address(session.address)[0]
     handshake.ip = UNSAFE.sub("_", ip)
     replid, offset = None, -1
     if len(args) > 1:

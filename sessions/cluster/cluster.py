@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
+from protocol.addresses import split_address
 from protocol.errors import CROSS_SLOT, SLOT_UNSERVED, CommandError
 from protocol.slots import SLOTS, key_slot
 
@@ -176,7 +177,7 @@ class Cluster:
         announced = str(self.settings["cluster-announce-ip"] or "")
         if announced:
             return announced
-        host = reached.local_address.rpartition(":")[0].strip("[]").partition("%")[0]
+        host = split_address(reached.local_address)[0].partition("%")[0]
         try:
             return str(ipaddress.ip_address(host))
         except ValueError:

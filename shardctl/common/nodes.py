@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from protocol.addresses import split_address
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, ServerError
 from shardctl.common.key_slots import SLOTS
@@ -94,7 +95,7 @@ def _parse_node(line: str) -> Node:
     id, address, flag_list, primary, _, _, epoch, link, *slots = line.split()
     flags = flag_list.split(",")
     endpoint, hostname, *_ = f"{address},".split(",")
-    host, _, port = endpoint.partition("@")[0].rpartition(":")
+    host, port = split_address(endpoint.partition("@")[0])
     linked = "online" if link == "connected" else "disconnected"
     ranges = (word.split("-") for word in slots if not word.startswith("["))
     return Node(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from protocol.addresses import split_address
 from shardctl.common.client import Target
 from shardctl.common.url import URL_SYNTAX, parse_url
 
@@ -16,10 +17,10 @@ def parse_source(text: str) -> Target:
     The error never quotes `text`, which may hold a password.
     """
     if "://" not in text:
-        host, _, digits = text.rpartition(":")
+        host, digits = split_address(text)
         if not host or {*host} & {*"/@"} or not digits.isdecimal() or not 0 < int(digits) < 65536:
             raise ValueError(f"expected {SYNTAX}")
-        return Target(host.strip("[]"), int(digits))
+        return Target(host, int(digits))
     fields, database = parse_url(text, SYNTAX)
     if "host" not in fields:
         raise ValueError(f"expected {SYNTAX}")

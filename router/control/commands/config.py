@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actors.ipc.messages import Caller
+from protocol.addresses import split_address
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.introspection.help import help_reply
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
 
 KEY_GROUP = b"key-group"
-LOCAL_HOSTS = ("127.0.0.1", "[::1]", "[::ffff:127.0.0.1]")
+LOCAL_HOSTS = ("127.0.0.1", "::1", "::ffff:127.0.0.1")
 
 
 HELP = (
@@ -91,5 +92,5 @@ async def config_help(call: Call) -> None:
 def _is_local(caller: Caller) -> bool:
     """Whether the client connected directly from this machine, by loopback or Unix socket."""
     address: str = caller.get("address", "")
-    host = address.rpartition(":")[0]
+    host, _ = split_address(address)
     return not caller.get("relayed") and (address.startswith("/") or host in LOCAL_HOSTS)

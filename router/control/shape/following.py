@@ -15,6 +15,7 @@ from typing import Final
 
 from actors.system.container import processors
 from actors.system.ticks import next_tick
+from protocol.addresses import split_address
 from protocol.settings.key_groups import KeyGroups
 from protocol.slots import active_groups
 from router.config import Config
@@ -60,9 +61,9 @@ class Following:
         connection = link.local_address
         if connection == self._refused_on:
             return None
-        host, _, port = link.address.rpartition(":")
+        host, port = split_address(link.address)
         try:
-            address = host.strip("[]"), int(port)
+            address = host, int(port)
             count, groups = await self._queries.ask_server(address, "REPLCONF", "shape", "?")
             return max(int(count), 1), KeyGroups.decode(str(groups))
         except QueryError as error:

@@ -21,6 +21,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Literal
 
+from protocol.addresses import split_address
 from replication.report import RoleState
 from router.worker.primary_port import preamble
 from router.worker.primary_port.members import RelayingMembers
@@ -170,7 +171,7 @@ class PrimaryPort:
             is_busy = self._clients.mode == EXCLUSIVE or self._guard.is_loading
             return "serve" if self._is_writable and not is_busy else "wait"
         link = role.status.link
-        ip = link.address.rpartition(":")[0].strip("[]")
+        ip, _ = split_address(link.address)
         return (ip, link.primary_port) if link.primary_port and ip != "?" else "wait"
 
     def _close_session(self, session: Session) -> None:
