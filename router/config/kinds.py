@@ -14,6 +14,7 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import Any, Final, Protocol
 
 from actors.system.scheduling import parse_cpulist
@@ -447,8 +448,8 @@ class SavePoints(TextValue):
     def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
         if not value:
             return Rewritten.one(f'{name} ""', value != default)
-        words = value.split()
-        lines = tuple(f"{name} {' '.join(words[at : at + 2])}" for at in range(0, len(words), 2))
+        points = batched(value.split(), 2, strict=True)
+        lines = tuple(f"{name} {seconds} {changes}" for seconds, changes in points)
         return Rewritten(lines, (True,) * len(lines))
 
 
@@ -469,8 +470,7 @@ class OutputLimits:
         if len(arguments) % 4:
             raise ValueRefused("Wrong number of arguments in buffer limit configuration.")
         limits = [list(limit) for limit in current or [[0, 0, 0]] * len(OUTPUT_CLASSES)]
-        for start in range(0, len(arguments), 4):
-            name, hard, soft, seconds = arguments[start : start + 4]
+        for name, hard, soft, seconds in batched(arguments, 4, strict=True):
             name = "slave" if name.lower() == "replica" else name.lower()
             if name not in OUTPUT_CLASSES:
                 raise ValueRefused("Invalid client class specified in buffer limit configuration.")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -144,8 +145,7 @@ class Dataset:
         with incr.open("ab") as file:
             for database in filter(self.keyspace.size, range(self.context.databases)):
                 staged = staged_keys(Values(self.context, database))
-                for at in range(0, len(staged), DEL_KEYS_MAX):
-                    keys = staged[at : at + DEL_KEYS_MAX]
+                for keys in batched(staged, DEL_KEYS_MAX, strict=False):
                     file.write(encode([b"SELECT", b"%d" % database]) + encode([b"DEL", *keys]))
                     for key in keys:
                         self.keyspace.delete(database, key)

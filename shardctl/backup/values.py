@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Final
 
 from persistence.aof.value_commands import value_commands
@@ -181,4 +182,4 @@ def _split(verb: bytes, name: bytes, items: list[bytes]) -> Iterator[Command]:
         yield verb, name, *items
     else:
         step = 2 if verb in (b"HMSET", b"ZADD") else 1
-        yield from ((verb, name, *items[at : at + step]) for at in range(0, len(items), step))
+        yield from ((verb, name, *some) for some in batched(items, step, strict=False))

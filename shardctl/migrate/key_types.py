@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import batched
 from typing import Final
 
 from protocol.datatypes import BY_NAME
@@ -20,8 +21,7 @@ PATH_HASHES: Final = (9, 2)  # of Valkey
 def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
     """Return {key: type} for those `keys` in the selected database whose type shardis lacks."""
     found: dict[str, str] = {}
-    for at in range(0, len(keys), SCAN_COUNT):
-        batch = keys[at : at + SCAN_COUNT]
+    for batch in batched(keys, SCAN_COUNT, strict=False):
         kinds = source.pipeline([("TYPE", key) for key in batch])
         found |= {key: kind for key, kind in zip(batch, kinds, strict=True) if kind not in TYPES}
         sets = [key for key, kind in zip(batch, kinds, strict=True) if kind == "set"]

@@ -102,9 +102,7 @@ class Transfer:
 
 
 def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list[bytes]]:
-    rest = iter(keys)
-    while batch := list(itertools.islice(rest, count)):
-        yield batch
+    return map(list, itertools.batched(keys, count, strict=False))
 
 
 def scan(client: Client) -> Iterator[list[bytes]]:

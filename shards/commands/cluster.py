@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import batched
 from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, Request, Response, command
@@ -106,8 +107,8 @@ def trim_slots(ctx: Context, args: list[bytes], reply: Reply) -> None:
             keys = keyspace.slot_keys(database, slot, keyspace.slot_size(database, slot))
             if kept is not None:
                 keys = keys_outside(keys, KeyGroups(), kept)
-            for at in range(0, len(keys), UNLINK_KEYS_MAX):
-                ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], database)
+            for some in batched(keys, UNLINK_KEYS_MAX, strict=False):
+                ctx.propagate([b"UNLINK", *some], database)
             for key in keys:
                 ctx.delete(key, database)
                 ctx.changed(key, b"del", database=database)

@@ -8,6 +8,7 @@ UNLINKs instead.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import batched
 from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.dump import as_restore
@@ -71,8 +72,8 @@ def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -
         for database in filter(keyspace.size, databases):
             for slot in slots:
                 keys = keyspace.slot_keys(database, slot, keyspace.slot_size(database, slot))
-                for at in range(0, len(keys), UNLINK_KEYS_MAX):
-                    ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], database)
+                for some in batched(keys, UNLINK_KEYS_MAX, strict=False):
+                    ctx.propagate([b"UNLINK", *some], database)
 
 
 def propagate_libraries(ctx: Context) -> None:

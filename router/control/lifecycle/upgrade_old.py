@@ -30,6 +30,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 from typing import Any, Final, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
@@ -95,8 +96,7 @@ class Successor:
         with theirs:
             _start_program(theirs, hides_arguments)
         self._channel.setblocking(False)
-        for at in range(0, len(sockets), LISTENERS_MAX):
-            some = sockets[at : at + LISTENERS_MAX]
+        for some in batched(sockets, LISTENERS_MAX, strict=False):
             kinds = pack(listeners=[listener.kind for listener in some])
             socket.send_fds(self._channel, [kinds], [listener.fileno() for listener in some])
         self._channel.send(pack(listeners=[], has_state=True))

@@ -9,6 +9,7 @@ import shutil
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -65,8 +66,8 @@ def in_parallel[Item, Result](
 ) -> Iterator[Result]:
     """Call `request` on the items in threads, REQUESTS_MAX at a time. Yield results in order."""
     with ThreadPoolExecutor(REQUESTS_MAX) as pool:
-        for at in range(0, len(items), REQUESTS_MAX):
-            yield from pool.map(request, items[at : at + REQUESTS_MAX])
+        for some in batched(items, REQUESTS_MAX, strict=False):
+            yield from pool.map(request, some)
 
 
 def open_store(location: Path | str) -> Store:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from functools import wraps
 from inspect import unwrap
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 from persistence.rdb.definitions import RESTORE, SKIPPED
@@ -256,8 +257,8 @@ def delete_documents(ctx: Context, index: Index) -> None:
     for key in keys:
         ctx.delete(key, 0)
         ctx.changed(key, b"del", database=0)
-    for at in range(0, len(keys), UNLINK_KEYS_MAX):
-        ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], 0)
+    for some in batched(keys, UNLINK_KEYS_MAX, strict=False):
+        ctx.propagate([b"UNLINK", *some], 0)
 
 
 @command("SHARDIS.FT.IDLE", arity=1, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
