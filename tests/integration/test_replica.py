@@ -29,6 +29,7 @@ LIBRARY = (
 )
 DEFAULTS = (
     *("repl-diskless-load", "disabled", "replica-read-only", "yes", "maxmemory", 0),
+    *("maxmemory-policy", "noeviction"),
     *("replica-serve-stale-data", "yes", "masterauth", "", "masteruser", "", "repl-timeout", 60),
     *("notify-keyspace-events", "", "replica-announce-ip", "", "replica-announce-port", 0),
     *("replica-ignore-maxmemory", "yes", "key-load-delay", 0, "tls-replication", "no"),
