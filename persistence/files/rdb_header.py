@@ -15,7 +15,7 @@ COMPRESSED: Final = b"VCS"
 """The start of a file that Valkey has compressed as a whole."""
 COMPRESSED_REFUSAL: Final = (
     "The RDB file is compressed with LZ4 or Zstandard. Run CONFIG SET rdbcompression yes in "
-    "Valkey, and save it again"
+    "Valkey, and then SAVE, or BGREWRITEAOF for an AOF"
 )
 SIGNATURE: Final = re.compile(rb"%b\d{4}|%b\d{3}" % (REDIS, VALKEY))
 HEAD_BYTES: Final = 1024

@@ -33,6 +33,19 @@ ROUNDS_WITHOUT_CLAIM = 10  # XAUTOCLAIM scans at most this many times COUNT entr
 CLAIM_COUNT = 100
 CLAIM_COUNT_MAX = INT64_MAX // 16
 INFO_ENTRIES = 10
+NO_OWNER = b""  # the consumer that holds the entries which XNACK has released
+RELEASED_AGE_MS = 1 << 40
+"""A released entry counts as delivered 35 years earlier. So it is idle, yet keeps its turn."""
+
+
+def released_ms(now_ms: int) -> int:
+    return max(now_ms - RELEASED_AGE_MS, 0)
+
+
+def has_released(view: StreamView, group: bytes, now_ms: int) -> bool:
+    entries = view.pending_range(group, idle_since_ms=released_ms(now_ms))
+    return any(owner == NO_OWNER for _, owner, _, _ in entries)
+
 
 NO_KEY_FOR_GROUP = (
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to "
@@ -641,7 +654,12 @@ def xgroup_createconsumer(ctx: Context, args: list[bytes], reply: Reply) -> None
 )
 def xgroup_delconsumer(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a consumer and its pending entries. O(N) for N pending entries."""
-    pending = stream_of_group(ctx, args).remove_consumer(args[3], args[4])
+    view, group, name = stream_of_group(ctx, args), args[3], args[4]
+    if name == NO_OWNER and not ctx.replaying and has_released(view, group, ctx.now_ms):
+        # Redis has no such consumer, so a cleanup of idle ones must not take its entries.
+        reply.integer(0)
+        return
+    pending = view.remove_consumer(group, name)
     if pending is not None:
         ctx.changed(args[2], b"xgroup-delconsumer")
     reply.integer(pending or 0)

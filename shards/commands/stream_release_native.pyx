@@ -5,7 +5,7 @@ an empty name.
 """
 
 from protocol.errors import CommandError, quoted
-from shards.commands.stream import log_claim, no_group, shown
+from shards.commands.stream import NO_OWNER, log_claim, no_group, released_ms, shown
 
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
@@ -102,11 +102,12 @@ cdef Consumer *no_owner(Pool *pool, Stream *stream, Group *group, int64_t now_ms
     return consumer
 
 
-cdef int log_release(Context ctx, const Argv *argv, tuple id, uint64_t deliveries,
-                     bint exists) except -1:
+cdef int log_release(Context ctx, const Argv *argv, tuple id, int64_t delivered_ms,
+                     uint64_t deliveries, bint exists) except -1:
     cdef list args = [arg_bytes(&argv.args[i]) for i in range(4)]
     if exists:
-        log_claim(ctx, view_of(ctx.keyspace, &argv.key), args[1], args[2], b"", id, 0, deliveries)
+        view = view_of(ctx.keyspace, &argv.key)
+        log_claim(ctx, view, args[1], args[2], NO_OWNER, id, delivered_ms, deliveries)
     else:   # the entry is deleted, so an XCLAIM would remove it from the PEL
         ctx.propagate([*args, b"IDS", b"1", shown(id), b"RETRYCOUNT", b"%d" % deliveries])
     return 0
@@ -120,6 +121,8 @@ cdef int xnack(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
     cdef Pending *pending
     cdef Release release
     cdef Id id
+    cdef bint exists
+    cdef int64_t now_released_ms = released_ms(ctx.now_ms), delivered_ms
     if group == NULL:
         raise no_group(arg_bytes(&argv.args[1]), arg_bytes(&argv.args[2]))
     parse(argv, &release)
@@ -127,13 +130,15 @@ cdef int xnack(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
     for text in release.ids[:release.count]:
         require_id(text.data, text.length, &id)
         pending = pending_find(group, id)
-        if pending == NULL and not (release.force and stream_has(stream, id)):
+        exists = stream_has(stream, id)
+        if pending == NULL and not (release.force and exists):
             continue
         deliveries = deliveries_after(&release, 0 if pending == NULL else pending.deliveries)
         pending = stream_assign(pool, stream, group, id, no_owner(pool, stream, group, ctx.now_ms))
-        pending.delivered_ms, pending.deliveries = 0, deliveries
+        delivered_ms = now_released_ms if exists else 0     # a replica has to reach the same
+        pending.delivered_ms, pending.deliveries = delivered_ms, deliveries
         if shard_logs(shard):
-            log_release(ctx, argv, (id.ms, id.sequence), deliveries, stream_has(stream, id))
+            log_release(ctx, argv, (id.ms, id.sequence), delivered_ms, deliveries, exists)
         released += 1
     shard_changed(shard, &argv.key, EVENT_GROUP_STATE, released)
     reply_integer(out, <int64_t>released)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from random import Random
 from typing import Any
 
@@ -66,3 +67,39 @@ def test_a_blocked_client_gets_an_entry_that_becomes_idle(
         assert ask(client, "XPENDING", "a", "g", "-", "+", 1)[0][1] == b"second"
         ask(client, "XADD", "a", "1-2", "f", "v")
         assert b"1-2" in plain.read_reply()
+
+
+def release_three(client) -> None:
+    ask(client, "XGROUP", "CREATE", "x", "g", 0, "MKSTREAM")
+    for number in 1, 2, 3:
+        ask(client, "XADD", "x", number, "f", "v")
+    ask(client, "XREADGROUP", "GROUP", "g", "worker", "STREAMS", "x", ">")
+    assert ask(client, "XNACK", "x", "g", "FAIL", "IDS", 3, 1, 2, 3) == b"3"
+
+
+def test_released_entries_outlast_the_deletion_of_all_consumers(shardis: Shardis) -> None:
+    with shardis.client() as client:
+        release_three(client)
+        for name in "worker", "":
+            assert ask(client, "XGROUP", "DELCONSUMER", "x", "g", name) == b"0"
+        assert ask(client, "XAUTOCLAIM", "x", "g", "new", HOUR, 0, "JUSTID")[1] == [
+            b"1-0",
+            b"2-0",
+            b"3-0",
+        ]
+        ask(client, "XCLAIM", "x", "g", "", 0, 1)  # a real consumer may have that name too
+        assert ask(client, "XGROUP", "DELCONSUMER", "x", "g", "") == b"1"
+        assert ask(client, "XGROUP", "DELCONSUMER", "x", "g", "") == b"0"
+
+
+def test_an_entry_that_is_released_again_waits_for_the_others(shardis: Shardis) -> None:
+    def claim() -> bytes:
+        words = "GROUP", "g", "worker", "COUNT", 1, "CLAIM", HOUR, "STREAMS", "x", ">"
+        return ask(client, "XREADGROUP", *words)[0][1][0][0]
+
+    with shardis.client() as client:
+        release_three(client)
+        assert claim() == b"1-0"
+        time.sleep(0.005)  # the order has a resolution of a millisecond
+        ask(client, "XNACK", "x", "g", "FAIL", "IDS", 1, 1)
+        assert [claim() for _ in range(3)] == [b"2-0", b"3-0", b"1-0"]
