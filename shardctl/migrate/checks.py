@@ -52,6 +52,7 @@ class Plan:
     search: migrate_search.SearchOptions
     skips_types: bool = False
     trusted: frozenset[str] = frozenset()  # from --trust-command
+    may_copy_config: bool = True
 
 
 def check(plan: Plan, progress: Progress) -> list[Finding]:
@@ -330,8 +331,11 @@ def _protected_keys(plan: Plan) -> Iterator[Finding]:
     if not keys:
         return
     # The source's policy may be copied after the keys, when the target cannot refuse them.
-    servers = plan.target, *plan.sources
-    policies = {one.optional_info("memory").get("maxmemory_policy", NO_EVICTION) for one in servers}
+    servers = plan.target, *(plan.sources if plan.may_copy_config else ())
+    infos = [one.optional_info("memory") for one in servers]
+    policies = {info.get("maxmemory_policy", NO_EVICTION) for info in infos}
+    if plan.is_scan:  # DUMP drops the flag, so the target cannot keep it out of a cache database
+        policies.add(infos[0].get("eviction_policy", NO_EVICTION))
     is_accepted = "yes" in (plan.target.optional("CONFIG", "GET", "drop-bless-flags") or ())
     yield (risk if is_accepted or policies == {NO_EVICTION} else wrong)(
         f"BLESS protects {number(keys)} keys from eviction, but not on the target.",

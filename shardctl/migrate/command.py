@@ -194,7 +194,7 @@ def migrate(
     )
     _interrupt_on(signal.SIGTERM, signal.SIGHUP)
     try:
-        topology = migration.check(force=force, will_copy=bool(copy_config), is_final=only_check)
+        topology = migration.check(force=force, copy_config=copy_config, is_final=only_check)
         if only_check:
             url = f"{'rediss://' * source.tls}{source}"
             report.say(f"To see whether it would be faster, run: shardctl assess --from {url}")
@@ -243,7 +243,9 @@ class Migration:
     _resumes: bool = False
     _run_ids: dict[Target, str] = field(default_factory=dict)  # the source's, at the check
 
-    def check(self, *, force: bool, will_copy: bool = False, is_final: bool = False) -> Topology:
+    def check(
+        self, *, force: bool, copy_config: bool | None = False, is_final: bool = False
+    ) -> Topology:
         # Imported lazily: they load the server's directives, which would slow other subcommands.
         from shardctl.migrate import module_settings, room
         from shardctl.migrate import settings as migrate_settings
@@ -285,9 +287,11 @@ class Migration:
                 search=self.search,
                 skips_types=self.skips_types,
                 trusted=self.trusted,
+                may_copy_config=copy_config is not False,
             )
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
+                will_copy = bool(copy_config)
                 self.differences = migrate_settings.differences(sources, target)
                 copied = {name: one[0] for name, one in self.differences.items() if will_copy}
                 findings += room.findings(

@@ -68,12 +68,25 @@ def test_the_sync_lasts_until_the_target_has_built_its_indexes(monkeypatch):
     assert target.info.call_count == 2
 
 
-@pytest.mark.parametrize("is_scan", [False, True])
-@pytest.mark.parametrize(("policy", "is_wrong"), [("allkeys-lru", True), ("noeviction", False)])
-def test_blessed_keys_stop_a_migration_from_a_cache(is_scan, policy, is_wrong):
+@pytest.mark.parametrize(
+    ("source_policy", "cache_policy", "is_scan", "may_copy", "is_wrong"),
+    [
+        ("allkeys-lru", "noeviction", False, True, True),
+        ("allkeys-lru", "noeviction", True, True, True),
+        ("allkeys-lru", "noeviction", False, False, False),
+        ("noeviction", "noeviction", True, True, False),
+        ("noeviction", "allkeys-lru", True, False, True),
+        ("noeviction", "allkeys-lru", False, False, False),  # the target checks each key
+    ],
+)
+def test_blessed_keys_stop_a_migration_that_could_evict_them(
+    source_policy, cache_policy, is_scan, may_copy, is_wrong
+):
     source, target = Mock(), Mock()
-    source.optional_info.return_value = {"blessed_keys": "1", "maxmemory_policy": policy}
-    target.optional_info.return_value = {"maxmemory_policy": "noeviction"}
+    source.optional_info.return_value = {"blessed_keys": "1", "maxmemory_policy": source_policy}
+    policies = {"maxmemory_policy": "noeviction", "eviction_policy": cache_policy}
+    target.optional_info.return_value = policies
     target.optional.return_value = ["drop-bless-flags", "no"]
-    (finding,) = checks._protected_keys(Mock(sources=[source], target=target, is_scan=is_scan))
+    plan = Mock(sources=[source], target=target, is_scan=is_scan, may_copy_config=may_copy)
+    (finding,) = checks._protected_keys(plan)
     assert finding.is_wrong == is_wrong
