@@ -122,7 +122,8 @@ cdef int xnack(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
     cdef Release release
     cdef Id id
     cdef bint exists
-    cdef int64_t now_released_ms = released_ms(ctx.now_ms), delivered_ms
+    # A replayed XNACK does not say when it ran. Like Redis, take 0 then.
+    cdef int64_t delivered_ms, now_released_ms = 0 if ctx.replaying else released_ms(ctx.now_ms)
     if group == NULL:
         raise no_group(arg_bytes(&argv.args[1]), arg_bytes(&argv.args[2]))
     parse(argv, &release)
@@ -135,7 +136,7 @@ cdef int xnack(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
             continue
         deliveries = deliveries_after(&release, 0 if pending == NULL else pending.deliveries)
         pending = stream_assign(pool, stream, group, id, no_owner(pool, stream, group, ctx.now_ms))
-        delivered_ms = now_released_ms if exists else 0     # a replica has to reach the same
+        delivered_ms = now_released_ms if exists else 0     # else it is logged as an XNACK
         pending.delivered_ms, pending.deliveries = delivered_ms, deliveries
         if shard_logs(shard):
             log_release(ctx, argv, (id.ms, id.sequence), delivered_ms, deliveries, exists)
