@@ -206,13 +206,13 @@ def sync_when_full(is_plain: bool, megabytes: int) -> None:
             replica.terminate()
 
 
-def upgrade_when_full(is_plain: bool, megabytes: int) -> None:
+def upgrade_when_full(is_plain: bool, megabytes: int, keeps: float) -> None:
     start_full(megabytes, is_plain)
     old, kills = service.unit_property("MainPID"), service.figures(Path("/proc/vmstat"))["oom_kill"]
     service.shell("/opt/shardis/bin/shardctl --timeout 1200 upgrade")
     until(lambda: not Path("/proc", old).exists())
     assert service.figures(Path("/proc/vmstat"))["oom_kill"] == kills
-    with surviving(keeps=0.75):
+    with surviving(keeps=keeps):
         service.trickle()
 
 

@@ -14,9 +14,9 @@ def test_a_full_server_syncs_a_replica(machine: Machine, is_plain: bool) -> None
     machine.run(scenarios.sync_when_full, is_plain, 256)
 
 
-@pytest.mark.parametrize("megabytes", [290, 512])
-def test_a_full_plain_cache_upgrades_live(machine: Machine, megabytes: int) -> None:
-    machine.run(scenarios.upgrade_when_full, True, megabytes)
+@pytest.mark.parametrize(("megabytes", "keeps"), [(290, 0.6), (512, 0.75)])
+def test_a_full_plain_cache_upgrades_live(machine: Machine, megabytes: int, keeps: float) -> None:
+    machine.run(scenarios.upgrade_when_full, True, megabytes, keeps)
 
 
 def test_a_full_server_splits_beside_writes(machine: Machine, is_plain: bool) -> None:
