@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
-from protocol.introspection.admin_aliases import FORMER_COMMANDS
+from protocol.introspection.admin_rights import GOVERNING_COMMANDS
 from protocol.settings.words import bytes_of, quote_word, split_words, text_of
 from router.acl.catalog import Catalog, Entry
 from router.config.newer import NO_ROLES
@@ -220,15 +220,15 @@ class Selector:
         return b" ".join(filter(None, parts))
 
     def _withheld(self, catalog: Catalog) -> set[str]:
-        """Return the SHARDIS subcommands to deny because an equivalent command is denied.
+        """Return the SHARDIS subcommands to deny because their governing command is denied.
 
-        For example, SHUTDOWN RESTART does the same as SHARDIS RESTART, so `+@all -shutdown` denies
-        both. Adding `+shardis` or `+shardis|restart` allows the latter again.
+        For example, `+@all -shutdown` denies SHARDIS RESTART too. Adding `+shardis` or
+        `+shardis|restart` allows it again.
         """
         return {
             name
-            for name, former in FORMER_COMMANDS.items()
-            if not self.commands & catalog.bits_of([former])
+            for name, governing in GOVERNING_COMMANDS.items()
+            if not self.commands & catalog.bits_of([governing])
             and {b"+shardis", b"+" + name.encode()}.isdisjoint(self.rules)
         }
 

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from actors.ipc.messages import Caller, RunAdmin
 from protocol import commands
-from protocol.commands import Command, CommandTable, F, Place, Request, Response
+from protocol.commands import Command, F, Place, Request, Response
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
-from protocol.introspection.admin_aliases import FORMER_COMMANDS, resolve_alias
+from protocol.introspection.admin_rights import GOVERNING_COMMANDS
 from protocol.reply import Reply
 from protocol.settings.words import bytes_of
 from router.common.log import logger
@@ -25,11 +25,8 @@ from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.supervisor.fanout import begin_waits
 from router.control.topology.resizing.resizer import ResizeError
 from router.control.topology.retry import MoveError
-from sessions.acl.denials import MULTI, TOPLEVEL
-from sessions.acl.permissions import DENIED_COMMAND
 from sessions.stats.slowlog import REDACTED
 
-NO_PERMISSION: Final = b"NOPERM User %b has no permissions to run the '%b' command"
 RENAMED: Final = b"ERR '%b' is disabled because '%b' is renamed and 'shardis' is not"
 
 # Flags and cluster policies that several commands are declared with.
@@ -77,16 +74,14 @@ class Admin:
     def __init__(self, components: Components) -> None:
         self._components = components
         self.config, self.table = components.config, components.table
-        self.acl, self.stats = components.acl, components.stats
+        self.stats = components.stats
 
     async def dispatch(self, message: RunAdmin) -> dict[str, bytes]:
         """Run a server-wide command, such as CONFIG SET, that a worker forwarded to the router.
 
         Return {"reply": the raw RESP reply}.
         """
-        caller = message["caller"]
-        aliased = aliased_command(self.config, self.table, message["args"])
-        args = aliased or message["args"]
+        caller, args = message["caller"], message["args"]
         reply = Reply(caller.get("resp", 2))
         command = self._find(args)
         if isinstance(command, bytes):
@@ -97,12 +92,7 @@ class Admin:
             figures[2] += 1
             self._error(reply, wrong_count(command.name.encode()).message)
             return {"reply": reply.take()}
-        # The client's process has checked the ACLs only for the alias, not for the real command.
-        if aliased and not self.acl.permits(caller["user"], args):
-            figures[2] += 1
-            self._deny(reply, caller, command.name.lower())
-            return {"reply": reply.take()}
-        if not aliased and (refusal := self._rename_refusal(command.name.lower())):
+        if refusal := self._rename_refusal(command.name.lower()):
             figures[2] += 1
             self._error(reply, refusal)
             return {"reply": reply.take()}
@@ -141,18 +131,12 @@ class Admin:
     def _rename_refusal(self, name: str) -> bytes | None:
         """Return an error if the command `name` would bypass `rename-command`, or else None.
 
-        For example, SHARDIS MOVE does the same as BGSAVE MOVE. So if BGSAVE is renamed, SHARDIS
-        MOVE is refused, unless SHARDIS is renamed too.
+        For example, SHARDIS MOVE is refused if BGSAVE is renamed, unless SHARDIS is renamed too.
         """
-        former = FORMER_COMMANDS.get(name)
-        if former and is_renamed(self.config, former) and not is_renamed(self.config, "shardis"):
-            return RENAMED % (name.encode(), former.encode())
+        config, governing = self.config, GOVERNING_COMMANDS.get(name)
+        if governing and is_renamed(config, governing) and not is_renamed(config, "shardis"):
+            return RENAMED % (name.encode(), governing.encode())
         return None
-
-    def _deny(self, reply: Reply, caller: Caller, name: str) -> None:
-        user, context = caller["user"], MULTI if caller.get("exec") else TOPLEVEL
-        self.stats.denials.note(DENIED_COMMAND, context, name.encode(), user, caller["id"], name)
-        self._error(reply, NO_PERMISSION % (user, name.encode()))
 
     def _find(self, args: list[bytes]) -> Command | bytes:
         """Look up the command for these arguments, or return the error message."""
@@ -171,18 +155,6 @@ class Admin:
         code = message.partition(b" ")[0].decode("latin-1")
         self.stats.errors[code] = self.stats.errors.get(code, 0) + 1
         reply.error(message)
-
-
-def aliased_command(config: Config, table: CommandTable, args: list[bytes]) -> list[bytes] | None:
-    """If `args` is an older spelling of a SHARDIS subcommand, return the args of that subcommand.
-
-    Otherwise return None. Renaming SHARDIS disables these aliases, so that they cannot bypass the
-    rename.
-    """
-    found = resolve_alias(args)
-    if found is None or "SHARDIS" not in table or is_renamed(config, "shardis"):
-        return None
-    return found if _fits(table[f"SHARDIS|{found[1].decode()}"], len(found)) else None
 
 
 def is_renamed(config: Config, name: str) -> bool:

@@ -13,7 +13,6 @@ import click
 from click.core import ParameterSource
 
 from shardctl.backup.archive.stores import open_store
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.local_path import LocalPath, Location
 from shardctl.common.options import print_result, refuse, server_command
@@ -138,7 +137,7 @@ def _back_up(directory: Path, target: Target) -> int:
     with Client(target) as client:
         second = int(time.time())
         try:
-            made = Path(str(call_admin(client, "BACKUP", patiently=True)))  # may wait for a save
+            made = Path(str(client.call_patiently("SHARDIS", "BACKUP")))  # may wait for a save
         except ServerError as error:
             if "AOF is disabled" not in str(error):
                 raise

@@ -10,7 +10,6 @@ from typing import Final
 
 import click
 
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target, as_dict, config_of
 from shardctl.common.escaping import printable
 from shardctl.common.options import print_result, refuse, server_command
@@ -50,7 +49,7 @@ def move_primary_away(target: Target) -> None:
         )
         try:
             # Servers newer than 0.3.0 fail over by themselves.
-            if json.loads(call_admin(client, "UPGRADE-STATUS")).get("hands_over"):
+            if json.loads(client.call("SHARDIS", "UPGRADE-STATUS")).get("hands_over"):
                 return
         except ServerError:  # the ACL user may be allowed to restart, but not to upgrade
             return

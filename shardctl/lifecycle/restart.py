@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import click
 
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.quantities import Duration
@@ -49,7 +48,7 @@ def restart(target: Target, as_json: bool, what: str, number: int | None, grace:
     move_primary_away(target)
     with Client(target) as client:
         names = [f"{what} {number}"] if number is not None else _all(client, what)
-        wanted = call_admin(client, "RESTART", str(grace), *names)
+        wanted = client.call("SHARDIS", "RESTART", str(grace), *names)
     job = _finished(target, wanted)
     if as_json:
         print_json(job)
@@ -81,7 +80,7 @@ def _finished(target: Target, number: int) -> Job:
         try:
             with Client(target) as client:
                 while True:
-                    jobs = json.loads(call_admin(client, "RESTARTS"))
+                    jobs = json.loads(client.call("SHARDIS", "RESTARTS"))
                     failures = 0
                     (job,) = (job for job in jobs if job["id"] == number)
                     if job["state"] in ("done", "failed"):

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import click
 
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.lifecycle.failover import move_primary_away
@@ -32,8 +31,8 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
     """
     move_primary_away(target)
     with Client(target) as client:
-        before = json.loads(call_admin(client, "UPGRADE-STATUS"))
-        call_admin(client, "UPGRADE", str(grace))
+        before = json.loads(client.call("SHARDIS", "UPGRADE-STATUS"))
+        client.call("SHARDIS", "UPGRADE", str(grace))
     try:
         found = wait_for_upgrade(target)
     except ServerError as error:  # the new configuration may have other credentials
@@ -62,7 +61,7 @@ def wait_for_upgrade(target: Target) -> dict[str, Any]:
         try:
             with Client(target) as client:
                 while True:
-                    found = json.loads(call_admin(client, "UPGRADE-STATUS"))
+                    found = json.loads(client.call("SHARDIS", "UPGRADE-STATUS"))
                     seen = time.monotonic()
                     if found["state"] in ("done", "failed"):
                         return dict(found)

@@ -15,7 +15,6 @@ from typing import Any, Final
 import click
 
 from shardctl.common import render
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
@@ -115,7 +114,7 @@ def moves(target: Target, as_json: bool, number: int | None) -> None:
     """List pending and recent slot moves, or cancel one."""
     with Client(target) as client:
         if number is not None:
-            cancelled = bool(call_admin(client, "CANCEL-MOVE", str(number)))
+            cancelled = bool(client.call("SHARDIS", "CANCEL-MOVE", str(number)))
             text = f"move {number} " + ("cancelled" if cancelled else "is not in progress")
             print_result(as_json, {"id": number, "cancelled": cancelled}, text)
             click.get_current_context().exit(0 if cancelled else EXIT_NO)
@@ -128,7 +127,7 @@ def moves(target: Target, as_json: bool, number: int | None) -> None:
 
 def jobs(client: Client) -> list[Job]:
     """Fetch the migration jobs, oldest first. Raises ServerError, ProtocolError, OSError."""
-    found: list[Job] = json.loads(call_admin(client, "MOVES"))
+    found: list[Job] = json.loads(client.call("SHARDIS", "MOVES"))
     return found
 
 
@@ -142,7 +141,9 @@ def await_queued(client: Client) -> None:
 def is_auto(client: Client) -> bool:
     """Return whether the server chooses its shard count itself (`shards auto`)."""
     with contextlib.suppress(ServerError):  # an ACL may allow SHARDIS MOVE but not SHARDS
-        return bool(json.loads(call_admin(client, "SHARDS")).get("shape", {}).get("mode") == "auto")
+        return bool(
+            json.loads(client.call("SHARDIS", "SHARDS")).get("shape", {}).get("mode") == "auto"
+        )
     return False
 
 
@@ -154,7 +155,7 @@ def plan_words(wanted: Sequence[tuple[str, int]]) -> list[str]:
 def start(client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str]) -> list[int]:
     """Submit the moves as one plan, and return their IDs. The server may first measure its keys."""
     try:
-        reply = call_admin(client, "MOVE", *plan_words(wanted), *options, patiently=True)
+        reply = client.call_patiently("SHARDIS", "MOVE", *plan_words(wanted), *options)
     except ServerError as error:
         if len(wanted) == 1 or not str(error).startswith("ERR syntax"):
             raise
@@ -221,7 +222,7 @@ def watch(
         while True:
             ids, complete = numbers()
             for number in ids if cancelled.is_set() else ():
-                call_admin(client, "CANCEL-MOVE", str(number))
+                client.call("SHARDIS", "CANCEL-MOVE", str(number))
             found = [job for job in jobs(client) if job["id"] in ids]
             yield found
             if complete and not any(job["state"] in UNFINISHED for job in found):

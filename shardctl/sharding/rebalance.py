@@ -16,7 +16,6 @@ from click.core import ParameterSource
 
 from cluster.balance import Plan, make_plan
 from shardctl.common import render
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
@@ -85,7 +84,7 @@ def take_loads(client: Client, by: str) -> list[float]:
     Raises ServerError, ProtocolError, OSError.
     """
     if by == "keys":
-        return list(json.loads(call_admin(client, "SLOT-KEYS")))
+        return list(json.loads(client.call("SHARDIS", "SLOT-KEYS")))
     if by == "slots":
         return [1.0] * SLOTS
     if by == "memory":

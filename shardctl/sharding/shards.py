@@ -11,7 +11,6 @@ import click
 
 from protocol.settings.key_groups import RULES_KEPT
 from shardctl.common import render
-from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, refuse, server_command
 from shardctl.common.status import parse_info, take_status
@@ -70,7 +69,7 @@ def shards(
             else:
                 wanted -= 1
                 chosen = wanted if number is None else number
-                call_admin(client, "REMOVE-SHARD", str(chosen), patiently=True)
+                client.call_patiently("SHARDIS", "REMOVE-SHARD", str(chosen))
         except ServerError as error:
             found = _figures(client)
             if not (refusal := found.get("problem")) or refusal not in str(error):
@@ -158,7 +157,7 @@ def _show_placement(client: Client, found: dict[str, Any]) -> None:
 
 def _figures(client: Client) -> dict[str, Any]:
     """Fetch the resizing status from SHARDIS SHARDS."""
-    found: dict[str, Any] = json.loads(call_admin(client, "SHARDS"))
+    found: dict[str, Any] = json.loads(client.call("SHARDIS", "SHARDS"))
     return found
 
 

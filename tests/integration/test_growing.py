@@ -73,7 +73,7 @@ def resized(server: Shardis, number: int) -> None:
 
 def state(client: RespClient) -> dict[str, Any]:
     """Return the status of a change in the number of shards, as shardctl reads it."""
-    return dict(json.loads(client.call("BGSAVE", "SHARDS").partition(b"\r\n")[2]))
+    return dict(json.loads(client.call("SHARDIS", "SHARDS").partition(b"\r\n")[2]))
 
 
 @pytest.mark.parametrize("extra", [(), ("--appendonly", "yes")], ids=["", "logged"])
@@ -208,10 +208,10 @@ def test_any_node_can_be_removed(own_server: Start) -> None:
     ids = node_ids(server)
     with server.client(PATIENCE_SECONDS) as client, Load(server):
         client.call("DEBUG", "POPULATE", 2000)
-        assert client.call("BGSAVE", "SHARDS", "REMOVE", 1) == b"+OK\r\n"
-        assert client.call("BGSAVE", "SHARDS", "REMOVE", 0) == b"+OK\r\n"
+        assert client.call("SHARDIS", "REMOVE-SHARD", 1) == b"+OK\r\n"
+        assert client.call("SHARDIS", "REMOVE-SHARD", 0) == b"+OK\r\n"
         until(lambda: not state(client)["changing"], PATIENCE_SECONDS)
-        assert client.call("BGSAVE", "SHARDS", "REMOVE", 2) == b"-ERR there is no shard 2\r\n"
+        assert client.call("SHARDIS", "REMOVE-SHARD", 2) == b"-ERR there is no shard 2\r\n"
     assert node_ids(server) == [ids[2], ids[3]]
     with server.node(3).client() as node:
         assert node.call("CLUSTER", "MYID")[5:45].decode() == ids[3]
@@ -269,7 +269,7 @@ def test_surviving_nodes_keep_their_ports(own_server: Start) -> None:
 def test_connections_to_a_removed_node_last_until_its_port_is_reused(own_server: Start) -> None:
     server = own_server(shards=2, workers=1, extra=("--cluster-enabled", "yes"))
     with server.client(PATIENCE_SECONDS) as client, server.node(0).client() as old:
-        assert client.call("BGSAVE", "SHARDS", "REMOVE", 0) == b"+OK\r\n"
+        assert client.call("SHARDIS", "REMOVE-SHARD", 0) == b"+OK\r\n"
         until(lambda: not state(client)["changing"], PATIENCE_SECONDS)
         assert old.call("SET", "b", 1) == b"+OK\r\n"
         resized(server, 2)

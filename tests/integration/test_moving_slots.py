@@ -151,7 +151,7 @@ def kill_meanwhile(server: Shardis, turn: int, victim: str, chance: Random) -> N
     shards = {"source": source, "target": target, "bystander": bystander}
     with server.client(PATIENCE_SECONDS) as client:
         client.call("DEBUG", "POPULATE", 3000)
-        number = int(client.call("BGSAVE", "MOVE", target, ALL)[1:])
+        number = int(client.call("SHARDIS", "MOVE", target, ALL)[1:])
     time.sleep(chance.random() * 0.3)
     if victim == "router":
         die_at_once(server)
@@ -245,7 +245,7 @@ def test_large_values_move_while_they_change_and_are_logged(own_server) -> None:
             client.call("XADD", f"{tag}stream", 1, "field", "x" * 100_000)
         turn = 1
         for target in (0, 1, 0):
-            number = int(client.call("BGSAVE", "MOVE", target, key_slot(b"moves"))[1:])
+            number = int(client.call("SHARDIS", "MOVE", target, key_slot(b"moves"))[1:])
             job = {"state": "moving"}
             while job["state"] in ("waiting", "moving"):
                 for _ in range(20):

@@ -345,7 +345,7 @@ def test_a_slot_moves_in_one_way_at_a_time(start) -> None:
     server = start()
     open_slot(server, 5)
     with server.client() as client:
-        reply = client.call("BGSAVE", "MOVE", 2, "0-10")
+        reply = client.call("SHARDIS", "MOVE", 2, "0-10")
         assert reply.startswith(b"-ERR slot 5 is being migrated")
     with server.node(0).client() as source, server.node(1).client() as target:
         for node in (source, target):

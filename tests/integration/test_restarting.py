@@ -28,7 +28,7 @@ LOGGED = ("--appendonly", "yes", "--appendfsync", "everysec")
 
 def begin(server: Shardis, grace: int, *names: str) -> None:
     with server.client() as client:
-        reply = client.call("SHUTDOWN", "RESTART", grace, *names)
+        reply = client.call("SHARDIS", "RESTART", grace, *names)
         assert reply.startswith(b":"), reply
 
 

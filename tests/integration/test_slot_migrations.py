@@ -116,14 +116,14 @@ def test_what_has_not_moved_stays_when_it_is_cancelled(
         for key in (SLOW, f"{SLOW}2"):
             client.call("SET", key, "x" * 5000)
         # The rate limit delays the second key by over an hour. Later migrations queue behind it.
-        slow = int(client.call("BGSAVE", "MOVE", 1, SLOT, "RATE", 1, "KEYS", 1)[1:])
+        slow = int(client.call("SHARDIS", "MOVE", 1, SLOT, "RATE", 1, "KEYS", 1)[1:])
         again = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", ids[1])
         assert nodes[0].call(*again) == b"-ERR I am already migrating slot %d.\r\n" % SLOT
         wish = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 2, "NODE", ids[1])
         assert nodes[0].call(*wish) == b"+OK\r\n"
         assert migrations(nodes[0])[0]["state"] == b"waiting-to-snapshot"
         assert nodes[0].call("CLUSTER", "CANCELSLOTMIGRATIONS") == b"+OK\r\n"
-        assert client.call("BGSAVE", "STAY", slow) == b":1\r\n"
+        assert client.call("SHARDIS", "CANCEL-MOVE", slow) == b":1\r\n"
         assert finished(client, slow)["slots_moved"] == 0
         assert migrations(nodes[0])[0]["state"] == b"cancelled"
         assert nodes[0].call("GET", SLOW).startswith(b"$5000")

@@ -191,7 +191,7 @@ def test_a_server_can_be_ended_while_the_new_one_loads(start) -> None:
     server = start("--key-load-delay", "100000")
     fill(server)
     with server.client() as client:
-        client.call("SHUTDOWN", "UPGRADE", 0)
+        client.call("SHARDIS", "UPGRADE", 0)
     while server.log(1000).count("Server initialized") < 2:
         time.sleep(0.01)
     server.process.send_signal(signal.SIGTERM)
@@ -222,7 +222,7 @@ def test_clients_wait_for_a_long_load_and_find_their_scripts(start) -> None:
         client.call("FT.CREATE", "index", "SCHEMA", "t", "TAG")
         client.call("SCRIPT", "LOAD", "return 1")
         client.call("EVAL", "return 2", 1, "a")
-        client.call("SHUTDOWN", "UPGRADE", 0)
+        client.call("SHARDIS", "UPGRADE", 0)
     until(lambda: server.log(1000).count("Server initialized") == 2)
     with server.client(timeout=PATIENCE_SECONDS) as client:
         assert client.call("DBSIZE") == b":%d\r\n" % KEYS
@@ -247,7 +247,7 @@ def test_sentinels_hear_from_a_primary_that_loads(start, oracle) -> None:
     fill(server)
     follow(oracle, server)
     with server.client() as client:
-        client.call("SHUTDOWN", "UPGRADE", 0)
+        client.call("SHARDIS", "UPGRADE", 0)
     until(lambda: server.log(1000).count("Server initialized") == 2)
     with server.client(timeout=PATIENCE_SECONDS) as client:
         assert client.call("PING").startswith(b"-LOADING")

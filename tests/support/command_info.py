@@ -12,7 +12,7 @@ import json
 import sys
 from collections.abc import Iterator
 
-from protocol.introspection.admin_aliases import ALIASES
+from protocol.introspection.admin_rights import GOVERNING_COMMANDS
 from tests.support.resp_client import Node, RespClient, parse
 
 NEWER_DATA_COMMANDS = (
@@ -45,7 +45,7 @@ BEYOND_72 = frozenset(
             "SHARDIS|REGROUP",
             "SHARDIS|SET-KEY-GROUPS",
             "SHARDIS|SLOT-MEMORY",
-            *(f"SHARDIS|{name}" for name in ALIASES),
+            *map(str.upper, GOVERNING_COMMANDS),
         ),
     }
 )

@@ -14,7 +14,7 @@ from router.acl.log import AclLog
 from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spaces
 from router.acl.users import UsersError
 from router.common.log import logger
-from router.control.admin import ADMIN, ALL_NODES, Call, admin_command, aliased_command
+from router.control.admin import ADMIN, ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, PERMITTED
@@ -287,7 +287,7 @@ def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
 
 
 @admin_command("ACL|DRYRUN", arity=-4, flags=ADMIN)
-async def acl_dryrun(call: Call, config: Config, table: CommandTable, acl: Acl) -> None:
+async def acl_dryrun(call: Call, table: CommandTable, acl: Acl) -> None:
     """Tell whether a user may run a command, without running it."""
     user = acl.users.get(call.args[2])
     if user is None:
@@ -301,9 +301,6 @@ async def acl_dryrun(call: Call, config: Config, table: CommandTable, acl: Acl) 
     if len(tried) != called.arity if called.arity > 0 else len(tried) < -called.arity:
         raise wrong_count(name)
     verdict, at = acl.verdict(user, tried)
-    if verdict == PERMITTED and (aliased := aliased_command(config, table, tried)):
-        name = b"|".join(aliased[:2]).lower()
-        verdict, at = acl.verdict(user, aliased)
     if verdict == PERMITTED:
         call.reply.ok()
     elif verdict == DENIED_COMMAND:

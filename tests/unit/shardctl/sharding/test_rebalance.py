@@ -60,18 +60,18 @@ def test_heavy_slots_of_one_shard_are_separated(heavy) -> None:
 def test_ctrl_c_while_the_server_assesses_a_plan_cancels_it(monkeypatch) -> None:
     job = {"id": 7, "state": "done"}
 
-    def call_admin(_, name, *words, patiently=False):
+    def call(_, name, *words):
         if name == "MOVE":
             signal.raise_signal(signal.SIGINT)
         if (name, *words) == ("CANCEL-MOVE", "7"):
             job["state"] = "cancelled"
         return {"MOVE": 7, "MOVES": json.dumps([job])}.get(name, "{}")
 
-    monkeypatch.setattr(move, "call_admin", call_admin)
+    client = SimpleNamespace(call=call, call_patiently=call)
     monkeypatch.setattr(move, "show_progress", lambda updates, quiet: [*updates][-1])
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        assert move.run(None, [("0-9", 1)], [], quiet=True)[0]["state"] == "cancelled"
+        assert move.run(client, [("0-9", 1)], [], quiet=True)[0]["state"] == "cancelled"
     finally:
         signal.signal(signal.SIGINT, previous)
 
