@@ -799,8 +799,6 @@ OWN: Final = (
     Directive("shards", CountOrAuto(PROCESSES_MAX), "0", LOCAL),
     #: The version [reported to clients](../develop/differences.md#the-reported-version).
     Directive("redis-version", Text(check=redis_version), REDIS_VERSION, IMMUTABLE | Mark.COMPARED),
-    #: No effect. Accepted so that older configurations load.
-    Directive("native-lane", Bool(), "yes", LOCAL),
     #: Run pipelined commands for different shards in parallel (`concurrent`) or one shard at a time
     #: (`strict`). See [Pipelines](../develop/transactions.md#pipelines).
     Directive("pipeline-order", Choice(("concurrent", "strict")), "concurrent", SHARED),
@@ -943,7 +941,7 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
 """The directives that are recognized but have no effect."""
 
 FORGOTTEN: Final = frozenset(
-    {"list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"}
+    {"list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands", "native-lane"}
 )
 """Obsolete directives. A config file may have them, with one argument, and they are ignored."""
 LINES_ONLY: Final = frozenset(

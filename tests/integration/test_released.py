@@ -27,6 +27,7 @@ from typing import Any
 import click
 import pytest
 
+from router.config.directives import FORGOTTEN
 from shardctl.main import main
 from tests.support.durable import digest, ours, started
 from tests.support.patience import until
@@ -129,6 +130,7 @@ def test_released_commands_directives_and_flags_exist(archive: str, shardis: Sha
     offered = {
         *(f"command {name.value.decode()}" for name in commands),
         *(f"directive {name.value.decode()}" for name in directives),
+        *(f"directive {name}" for name in FORGOTTEN),  # a config file may still have these
         *flags(main, "shardctl"),
     }
     assert set(INDEXES[archive]["names"]) - offered == set()

@@ -17,6 +17,7 @@ from router.acl.rules import RuleError
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import BY_NAME, Config, Mark, SetError
+from router.config.directives import FORGOTTEN
 from router.config.sizing import resolve_sizing
 from router.control.lifecycle.upgrade_new import UpgradeError
 
@@ -71,6 +72,8 @@ class RuntimeState:
     def _restore_directives(self, config: Config) -> None:
         kept = []
         for name, (loaded, current) in self.directives.items():
+            if name in FORGOTTEN:  # the old server still had it, without any effect
+                continue
             in_file = name in config.given and name not in config.options
             # In a sentinel group, the current role always wins over the file.
             in_file &= not (name == "replicaof" and config["sentinel-group"])

@@ -45,6 +45,12 @@ def test_only_a_new_value_in_the_file_overrides_a_runtime_change(text: str, hz: 
     assert upgrade(old, text).config["hz"] == hz
 
 
+def test_a_directive_that_the_old_server_still_had_is_ignored() -> None:
+    new = start("native-lane yes")
+    RuntimeState({"native-lane": ("yes", "no"), "hz": ("10", "30")}).restore(new.config, new)
+    assert new.config["hz"] == 30
+
+
 def test_config_rewrite_is_not_an_edit() -> None:
     old = start("hz 20", "--timeout", "1")
     old.config.commit({"hz": 30, "timeout": 2})
