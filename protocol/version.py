@@ -1,6 +1,7 @@
 """Defines the version of shardis, and the Redis version that it is compatible with."""
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -9,6 +10,10 @@ REDIS_VERSION: Final = "7.4.0"
 VALKEY_VERSION: Final = "9.0.0"
 """The Valkey version that is announced to a Valkey primary, and shown to its scripts."""
 SHARDIS_VERSION: Final = "0.10.0"
+OLDEST_PEER: Final = "0.10.0"
+"""The oldest release that this one upgrades live, shares a group with, or administers."""
+TOO_OLD: Final = f"is older than shardis {OLDEST_PEER}, and must be upgraded to that release first"
+"""Follows the name of a peer, in every refusal of one."""
 
 
 @dataclass(slots=True)
@@ -38,6 +43,17 @@ def version_number(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){2}", text):
         raise ValueError(text)
     return int.from_bytes(bytes(map(int, text.split("."))), "big")
+
+
+def is_too_old(version: str) -> bool:
+    """Whether `version` names a shardis release before OLDEST_PEER."""
+    release = re.match(r"[0-9]{1,2}(\.[0-9]{1,2}){2}", version)
+    return release is not None and version_number(release[0]) < version_number(OLDEST_PEER)
+
+
+def runs_old_release(info: Mapping[str, str]) -> bool:
+    """Whether INFO server shows a shardis release before OLDEST_PEER. False for Redis."""
+    return is_too_old(info.get("shardis_version", ""))
 
 
 def has_narrow_listpacks(server: str, release: tuple[int, ...]) -> bool:

@@ -315,14 +315,8 @@ def _inherit(
     Changes made at run time on `predecessor`, such as by CONFIG SET, are applied to `config` and to
     the returned ACL. Raises UpgradeError, UsersError.
     """
-    from router.control.lifecycle.legacy_state import probe
-
     program, acl = _load(config, load)
-    if (encoded := predecessor.fetch_state()) is not None:
-        state = RuntimeState.decode(encoded)
-    else:
-        state = probe(config, acl, predecessor.sockets, predecessor.pid)
-    state.restore(config, acl)
+    RuntimeState.decode(predecessor.fetch_state()).restore(config, acl)
     apply_diagnosis(config.values)
     return program, acl
 

@@ -3,18 +3,10 @@
 from __future__ import annotations
 
 import json
-import socket
-from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
-from router.acl.users import Acl
-from router.command_line import read_command_line
-from router.control.lifecycle.legacy_state import probe
-from router.control.lifecycle.upgrade_new import UpgradeError
-from router.table import full_table
 from tests.support.patience import until
 from tests.support.replicas import call
 from tests.support.servers import Shardis
@@ -72,47 +64,6 @@ def test_a_password_set_during_an_upgrade_aborts_it(own_server) -> None:
         assert client.call("AUTH", "late") == OK
         status = json.loads(client.call("SHARDIS", "UPGRADE-STATUS").split(b"\r\n")[1])
     assert (status["state"], status["pid"]) == ("failed", server.pid)
-
-
-def probed(server: Shardis) -> Acl:
-    """Query `server` for its ACL users and settings, and return them in a new Acl.
-
-    A live upgrade gets them this way if the old server cannot hand them over.
-    """
-    config = read_command_line(server.command()[3:])
-    acl = Acl(config, full_table())
-    address = ("127.0.0.1", server.tls_port or server.port)
-    listener = Mock(kind=server.transport, family=socket.AF_INET, getsockname=lambda: address)
-    probe(config, acl, [listener], server.pid).restore(config, acl)
-    return acl
-
-
-@pytest.mark.parametrize("transport", ["tcp", "tls"])
-@pytest.mark.parametrize("password", ["", "configured"])
-def test_an_older_server_is_queried_for_its_state(
-    own_server, file: Path, transport: str, password: str
-) -> None:
-    server = own_server(transport=transport)
-    server.configuration = replace(server.configuration, extra=("--requirepass", password))
-    with server.client() as client:
-        client.call("CONFIG", "SET", "maxmemory", "2gb", "timeout", 700, "requirepass", password)
-        client.call("ACL", "SETUSER", "u", "on", ">x", "(~b +set)")
-        acl = probed(server)
-        assert acl.config["maxmemory"] == 2 << 30
-        assert acl.permits(b"u", [b"SET", b"b", b"1"])
-
-        for lock, unlock in (
-            (("resetpass", ">new"), (f">{password}" if password else "nopass",)),
-            (("-config",), ("+@all",)),
-        ):
-            assert client.call("ACL", "SETUSER", "default", *lock) == OK
-            with pytest.raises(UpgradeError, match="CONFIG REWRITE"):
-                probed(server)
-            assert client.call("ACL", "SETUSER", "default", *unlock) == OK
-
-        file.write_text("hz 30\n")
-        config = probed(server).config
-        assert (config["hz"], config["timeout"]) == (30, 700)
 
 
 @pytest.mark.parametrize("shards", [1, 2])

@@ -33,7 +33,7 @@ class RuntimeState:
     this class, so it must stay compatible.
     """
 
-    directives: dict[str, tuple[str | None, str]] = field(default_factory=dict)
+    directives: dict[str, tuple[str, str]] = field(default_factory=dict)
     users: dict[str, tuple[UserRules, UserRules]] = field(default_factory=dict)
     has_temporary_link: bool = False
 

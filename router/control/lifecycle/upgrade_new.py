@@ -4,15 +4,13 @@ The two exchange JSON messages, one per packet, over a socket pair that the new 
 The first column is the sender:
 
     old  {"listeners": [kind, ...]}     one or more, with the listening sockets attached
-    old  {"listeners": []}              no more sockets. Includes "has_state" if the old server
-                                        supports the next two messages
+    old  {"listeners": [], "has_state"} no more sockets
     new  {"wants_state": true}          asks for the config and ACL changes made at run time
     old  {"state": true}                those changes (a RuntimeState), in an attached memory file
     new  {"pid", "version", "data"}     its configuration is valid, and its code is imported. If it
                                         cannot take over, it sends {"error"} instead, and exits
-    old  {"since": monotonic time}      all data is on disk. "since" is when clients were paused.
-                                        Versions after 0.2.0 attach the cached scripts, and those
-                                        after 0.4.0 add "is_transient" (see that function)
+    old  {"since", "is_transient"}      all data is on disk, and the cached scripts are attached.
+                                        "since" is the monotonic time when clients were paused
     new  {"serves": true}               it has loaded the data, and serves clients
     old  {"relieved": true}             the init system knows the new process; the old one exits
 
@@ -27,7 +25,6 @@ import contextlib
 import json
 import os
 import socket
-import struct
 import time
 from collections.abc import Iterable
 from pathlib import Path
@@ -35,7 +32,7 @@ from typing import Any, Final, TypedDict, Unpack
 
 from actors.ipc.listening import LISTENERS_MAX, Listener, listener_from
 from persistence.files.layout import MANIFEST
-from protocol.version import SHARDIS_VERSION
+from protocol.version import SHARDIS_VERSION, TOO_OLD
 from router.common.listeners import ListenError, Listeners
 from router.common.log import logger
 from router.config import Config
@@ -54,6 +51,8 @@ DATA: Final = (
 )
 """The directives that locate the data. They must match in both servers."""
 
+OUTDATED: Final = f"the running server {TOO_OLD}, or be restarted instead"
+
 GO_ON: Final = -1
 REPLACED: Final = -2
 """Returned instead of an exit code: GO_ON after a failed upgrade, REPLACED after a success."""
@@ -62,7 +61,7 @@ REPLACED: Final = -2
 class Packet(TypedDict, total=False):
     """The fields of the JSON messages between the old and the new server of an upgrade.
 
-    Released versions send and expect these fields, so they must not change.
+    The last release sends and expects these fields, so they must not change.
     """
 
     listeners: list[str]
@@ -124,21 +123,11 @@ class Predecessor:
         """Whether an upgrade is in progress, with the old server still there to fall back on."""
         return self._channel is not None
 
-    @property
-    def pid(self) -> int:
-        """The process ID of the old server."""
+    def fetch_state(self) -> bytes:
+        """Return the old server's encoded RuntimeState. Raises UpgradeError."""
         assert self._channel is not None
-        size = struct.calcsize("3i")
-        credentials = self._channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-        return int(struct.unpack("3i", credentials)[0])
-
-    def fetch_state(self) -> bytes | None:
-        """Return the old server's encoded RuntimeState. Raises UpgradeError.
-
-        Return None if there is no old server, or if its version cannot send its state.
-        """
-        if self._channel is None or not self._has_state:
-            return None
+        if not self._has_state:
+            raise UpgradeError(OUTDATED)
         try:
             self._channel.send(pack(wants_state=True))
             _, (descriptor,), _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
@@ -148,12 +137,9 @@ class Predecessor:
             raise UpgradeError("the running server did not send its runtime settings") from None
 
     def refuse(self, reason: str) -> None:
-        """Log why this new server cannot take over in an upgrade, and tell the old server.
-
-        An old server whose version does not understand this message is not told.
-        """
+        """Log why this new server cannot take over in an upgrade, and tell the old server."""
         logger.critical("Upgrade aborted: %s", reason)
-        if self._channel is not None and self._has_state:
+        if self._channel is not None:
             with contextlib.suppress(OSError):
                 self._channel.send(pack(error=reason))
 
@@ -165,7 +151,6 @@ class Predecessor:
         if self._channel is None:
             return
         data = {name: config.show(name) for name in DATA}
-        was_transient = is_transient(config)  # for an old server that does not say
         with contextlib.suppress(OSError):
             self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
         packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
@@ -176,8 +161,10 @@ class Predecessor:
         if "since" not in answer:
             logger.warning("The running server aborted the upgrade")
             raise ListenError("none")
-        self.since = answer["since"]
-        self.is_transient = answer.get("is_transient", was_transient)
+        if "is_transient" not in answer:
+            self.refuse(OUTDATED)
+            raise ListenError("none")
+        self.since, self.is_transient = answer["since"], answer["is_transient"]
 
     def forget_unused(self, groups: Iterable[Listeners]) -> None:
         """Close the inherited listening sockets that none of `groups` uses."""

@@ -40,7 +40,7 @@ from actors.system.disk_space import free_bytes
 from actors.system.footprint import ROUTER_BYTES, upgrade_bytes
 from actors.system.memory_file import memory_file
 from protocol.settings.cluster_mode import has_shard_ports
-from protocol.version import SHARDIS_VERSION
+from protocol.version import OLDEST_PEER, SHARDIS_VERSION, is_too_old
 from router.acl.users import Acl
 from router.common.listeners import Listeners
 from router.common.log import logger
@@ -201,7 +201,7 @@ class Upgrade:
             "state": "done" if pause and self.state == "none" else self.state,
             "error": self.error,
             "is_taking_over": self.predecessor.lives,
-            # A primary fails over by itself before a restart or upgrade. 0.3.0 relies on shardctl.
+            # Without this, the shardctl of 0.10.0 would ask the sentinels for a second failover.
             "hands_over": True,
             "pid": os.getpid(),
             "version": SHARDIS_VERSION,
@@ -353,18 +353,16 @@ class Upgrade:
                 if "wants_state" in message:
                     successor.send_file(state.encode(), state=True)
                     message = await successor.receive()
-                elif "pid" in message and state != RuntimeState():
-                    raise UpgradeError(
-                        "the installed version can't take over runtime settings; save them with "
-                        "CONFIG REWRITE or ACL SAVE first"
-                    )
             if "error" in message:
                 raise UpgradeError(message["error"])
             if not message:
                 raise UpgradeError("the new process exited during startup; see the server log")
+            if is_too_old(message["version"]):
+                raise UpgradeError(
+                    f"the installed version is older than {OLDEST_PEER}; restart the server instead"
+                )
             for name in DATA:
-                here = self._config.show(name)
-                there = message["data"].get(name, here)  # an older version may not know it
+                here, there = self._config.show(name), message["data"][name]
                 if here != there:
                     raise UpgradeError(
                         f"{name} would change from {here!r} to {there!r}; run CONFIG REWRITE first"

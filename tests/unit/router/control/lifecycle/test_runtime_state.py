@@ -65,7 +65,7 @@ def test_config_rewrite_is_not_an_edit() -> None:
 def test_every_kind_of_value_survives() -> None:
     old, new = start('notify-keyspace-events AKn\nmasterauth "\\xff\\x00 x"\nsave ""'), start("")
     names = [one.name for one in DIRECTIVES if is_carried(one.name)]
-    state = RuntimeState({name: (None, as_text(name, old.config[name])) for name in names})
+    state = RuntimeState({name: ("?", as_text(name, old.config[name])) for name in names})
     RuntimeState.decode(state.encode()).restore(new.config, new)
     assert new.config.values == old.config.values
 
