@@ -30,8 +30,7 @@ cdef struct LogProgress:        # sequence numbers of one shard's writes; a cach
 cdef struct BoardMemory:
     uint64_t slot_map           # the stamp of the map in force; 0: unknown
     uint64_t proposed_map       # of the last one that the router was about to commit
-    uint64_t may_roll_back      # an older version may still take the files back
-    char padding[40]
+    char padding[48]
     LogProgress logs[SHARDS_MAX]
 
 cdef class AofBoard:

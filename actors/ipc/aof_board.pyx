@@ -78,11 +78,3 @@ cdef class AofBoard:
     def propose_slot_map(self, uint32_t checksum):
         """The shards hold all keys where this map expects them."""
         store_release(&self.memory.proposed_map, next_stamp(self.memory, checksum))
-
-    @property
-    def may_roll_back(self):
-        return self.memory.may_roll_back != 0
-
-    @may_roll_back.setter
-    def may_roll_back(self, bint value):
-        store_release(&self.memory.may_roll_back, value)

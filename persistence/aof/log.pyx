@@ -114,9 +114,6 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
     if unlikely(is_part):
         put_text(target, b"#TXN", 4)
         put_number(target, c" ", record.transaction & ~BUNDLE_BIT)
-        if unlikely((<Log>owner).sequencer.board.may_roll_back):    # as older versions expect it
-            put_number(target, c" ", participants)
-            put_number(target, c" ", selects + record.length)
         put_text(target, b"\r\n", 2)
     if selects and record.length > MULTI_BYTES and memcmp(record.data, MULTI, MULTI_BYTES) == 0:
         head = MULTI_BYTES      # since Redis 7.2, SELECT comes inside of it

@@ -63,7 +63,7 @@ BEGUN: Final = "log-begun"
 ELSEWHERE: Final = "log-elsewhere"
 NESTED: Final = "shards"
 OWN_NOTE: Final = "."
-"""The first field of a pointer file that only leads earlier releases to appendonlydir/shards."""
+"""Starts the pointer to appendonlydir/shards that releases up to 0.10.0 wrote. It is ignored."""
 OWNER: Final = re.compile(r"shard \d+ of (\d+)(?: key-groups (\S+))?")
 
 
@@ -190,17 +190,6 @@ def write_pointer(directory: Path, place: Path) -> None:
     replace_bytes(directory / ELSEWHERE, note)
 
 
-def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Write a file that points older shardis versions to the AOFs in `folder`/shards.
-
-    Without it, they would start empty. The file is `directory`/log-elsewhere, and is left unchanged
-    if it exists. `folder` is appenddirname. Raises OSError.
-    """
-    note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
-    if not (directory / ELSEWHERE).exists():
-        replace_bytes(directory / ELSEWHERE, note)
-
-
 def remove_pointer(directory: Path) -> None:
     """Delete the file `log-elsewhere`, which points to AOFs in another directory, if it exists.
 
@@ -284,10 +273,7 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
     """Return the text of the marker file log-begins or log-begun, which lists `manifests`."""
-    names = [str(path.relative_to(directory)) for path in manifests]
-    # Earlier releases treat the AOF as unfinished only if a listed path is missing, so add one that
-    # never exists.
-    return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
+    return "".join(f"0 0 {path.relative_to(directory)}\n" for path in manifests)
 
 
 def unmark_first_rewrite(directory: Path) -> None:

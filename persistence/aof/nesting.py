@@ -86,7 +86,6 @@ def nest_copy(directory: Path, name: AofName) -> Path:
             path.rename(root / path.name)
     shutil.copy(directory / MODE_FILE, root)
     seal(directory, name)
-    log_layout.write_nested_pointer(directory, name.folder)
     return root
 
 
@@ -129,7 +128,6 @@ def tidy(directory: Path, name: AofName) -> None:
                 path.unlink()
         for one in STATE:
             (directory / one).unlink(missing_ok=True)
-        log_layout.write_nested_pointer(directory, name.folder)
 
 
 def unnest(directory: Path, name: AofName) -> None:

@@ -170,7 +170,6 @@ class Assembly(Components):
             nodes=startup.members.nodes,
         )
         plan.aof_board.set_slot_map(map_checksum(startup.slots))
-        plan.aof_board.may_roll_back = startup.predecessor.lives
         supervisor = self.supervisor = Supervisor(plan)
         self.scheduler, self.fanout = Scheduler(), Fanout(supervisor)
         self.core = config, supervisor, self.scheduler  # needed by every maintenance operation

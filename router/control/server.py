@@ -128,7 +128,6 @@ async def _run(server: Assembly) -> int:
         say_ready(startup.listeners.sockets, config["shards"], config["io-workers"])
         await startup.predecessor.relieve()
         server.saver.files.discard_transient()
-        supervisor.plan.aof_board.may_roll_back = False
         startup.supervision.tell(STATUS_READY, READY)
         tasks = [showing, *map(asyncio.ensure_future, _background_loops(server))]
         await stopping

@@ -156,7 +156,6 @@ class AofWriter:
         if self.log.synced >= self._next_durable[0]:
             self._durable_at = self._next_durable[1] or now
             self._next_durable = self.log.logged, now
-        self.history.guard_format()
         self.log.flush()
         is_postponed = self._values["no-appendfsync-on-rewrite"] and self.is_saving()
         if is_postponed or self.log.syncing_seconds:

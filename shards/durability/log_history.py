@@ -19,7 +19,6 @@ from persistence.aof.annotations import (
     UNSEQUENCED,
     Generation,
     Position,
-    boot_id,
     debt_lines,
     standalone,
 )
@@ -38,7 +37,6 @@ class LogHistory:
         self._board = board
         self._index = index
         self._header_end = 0  # the AOF position after the latest generation header
-        self._is_guarded = False
         self.generation: Generation | None = None  # None if the AOF is off, or there is one shard
 
     @property
@@ -77,21 +75,8 @@ class LogHistory:
             return
         for line in generation.header(self._board.assigned(self._index), stamps):
             self._log.annotate(line)
-        self._is_guarded = False
-        self.guard_format()
-        if not self._is_guarded:
-            self._log.annotate(b"#ERA %d %b no" % (generation.number, boot_id()))
+        self._log.annotate(FORMAT_GUARD)
         self._header_end = self._log.logged
-
-    def guard_format(self) -> None:
-        """Mark a multi-shard AOF so that versions too old to understand it refuse to load it.
-
-        This can be called repeatedly. It writes the mark once, as soon as no live upgrade can roll
-        back to an old version.
-        """
-        if self.generation and not self._is_guarded and not self._board.may_roll_back:
-            self._is_guarded = True
-            self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
         """Log a committed transaction's writes for any shards that crashed before applying them.

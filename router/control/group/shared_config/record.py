@@ -49,7 +49,7 @@ class Record:
     def encode(self, entries: str) -> str:
         """Return the record as JSON, with `entries`, which is JSON already, as its entries."""
         fields = {name: getattr(self, name) for name in self.__slots__ if name != "entries"}
-        fields |= {"at_start": self.current, "as_of": 0}  # earlier releases require these
+        fields["at_start"] = self.current  # 0.10.0 requires it
         return f'{json.dumps({"format": FORMAT, **fields})[:-1]}, "entries": {entries}}}\n'
 
     @classmethod

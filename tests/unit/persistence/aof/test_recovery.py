@@ -285,21 +285,12 @@ def test_dependencies_on_many_shards_stay_within_short_comments(files):
     assert scanned.position.sequence == (1 << 63) + 1
 
 
-def test_the_log_suits_older_versions_while_an_upgrade_may_roll_back(files):
+def test_every_header_ends_with_the_format_guard(files):
     earlier = files.contents()[0]
-    files.board.may_roll_back = True
     history = files.histories[0]
     history.begin(history.generation)
-    files.write(0, 1, 2)
-    files.write(0, 2, 1)
-    added = files.contents()[0].removeprefix(earlier)
-    assert FORMAT_GUARD not in added
-    assert b"#TXN 4098 2 %d\r\n" % len(encode("SELECT", 0) + encode("RPUSH", "ids", 1)) in added
-    files.board.may_roll_back = False
-    history.guard_format()
     files.writers[0].flush()
-    assert files.contents()[0].endswith(FORMAT_GUARD + b"\r\n")
-    assert files.start() == [[2], [], []]
+    assert files.contents()[0].removeprefix(earlier).endswith(FORMAT_GUARD + b"\r\n")
 
 
 @pytest.mark.parametrize(
