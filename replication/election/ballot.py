@@ -53,7 +53,7 @@ class Ballot:
     is_chosen: bool = False  # the operator has allowed it to win, at the risk of losing writes
     lease_ms: int = 0  # how long a primary may serve reads after this member last heard from it
     silent_ms: int = 0  # time since it last heard from its primary; 0 in INFO
-    group: int = 0  # a digest of its group ID; 0 if it has none, and in the ballots of 0.4.0
+    group: int = 0  # a digest of its group ID; 0 if it has none
 
     def __str__(self) -> str:
         return ",".join(f"{name}={int(getattr(self, name))}" for name in NAMES)
@@ -66,7 +66,7 @@ class Ballot:
         """
         pairs = filter(None, map(PAIR.fullmatch, text.split(",")))
         found: dict[str, Any] = {pair[1]: int(pair[2]) for pair in pairs if pair[1] in NAMES}
-        return cls(**found) if found.keys() >= REQUIRED else None
+        return cls(**found) if len(found) == len(NAMES) else None
 
     @property
     def is_serving(self) -> bool:
@@ -86,7 +86,6 @@ class Ballot:
 
 
 NAMES: Final = tuple(field.name for field in fields(Ballot))
-REQUIRED: Final = frozenset(NAMES) - {"group"}
 
 
 def choose[K](ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:

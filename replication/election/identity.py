@@ -44,7 +44,7 @@ class Identity:
 
     @classmethod
     def parse(cls, info: Mapping[str, str]) -> Identity | None:
-        """Parse INFO fields. Return None for Redis, 0.4.0, and a server without sentinel-group."""
+        """Parse INFO fields. Return None for Redis, and a server without sentinel-group."""
         if ID_FIELD not in info:
             return None
         parts = dict(one.partition("=")[::2] for one in info.get(MEMBERS_FIELD, "").split(","))

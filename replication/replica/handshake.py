@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from protocol.client.redaction import login_error
 from protocol.client.requests import encode
-from protocol.settings.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
+from protocol.settings.json_rules import ALL_RULES, rules_of_redis
+from protocol.version import TOO_OLD
 from replication.history import Position
 from replication.replica.errors import LinkError, printable
 
@@ -90,14 +91,14 @@ def _json_rules() -> Generator[bytes, bytes, int]:
     """
     # Read the RedisJSON version from HELLO, because INFO would need an ACL permission. A bare
     # SHARDIS always fails, so its error marks the end of HELLO's reply. That error also tells
-    # shardis 0.2.0 from Redis.
+    # Redis from shardis 0.2.0, whose JSON writes would have other results here.
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):
         if len(lines) == HELLO_LINES_MAX:
             raise LinkError("Bad protocol from MASTER: the reply to HELLO is too long")
         lines.append((yield b""))
     if lines[-1].startswith(b"-ERR wrong number of arguments"):
-        return SHARDIS_0_2
+        raise LinkError(f"The master {TOO_OLD}")
     found = JSON_MODULE.search(b" ".join(lines))
     return rules_of_redis(int(found[1])) if found else 0
 

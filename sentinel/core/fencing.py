@@ -212,7 +212,7 @@ def _answering(state: State, group: Group) -> list[Server]:
         one
         for one in group.servers
         # Do not exclude SDOWN: a server that is waiting to learn its role fails PING.
-        if one.asks_sentinels and one.link.is_open and not one.is_foreign
+        if one.asks_sentinels and one.link.is_open and not (one.is_foreign or one.is_outdated)
         # A reply on an earlier connection may predate a restart.
         if one.reported_at >= max(state.now - BALLOT_AGE_MS_MAX, one.link.dialed_at)
     ]

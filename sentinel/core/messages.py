@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from protocol.numbers import parse_int64
 from protocol.settings.words import bytes_of
+from protocol.version import runs_old_release
 from replication.election.ballot import FIELD, Ballot
 from replication.election.identity import Identity
 from sentinel.core.address import PORT_MAX
@@ -49,6 +50,7 @@ class Report:
     member_id: str = ""  # stored in the server's data directory, so it changes if that is lost
     ballot: Ballot | None = None  # its election state; None without min-sync-replicas
     identity: Identity | None = None
+    is_outdated: bool = False  # it has sentinel-group set, and is too old to be a peer
 
     @classmethod
     def parse(cls, text: str) -> Report:
@@ -85,6 +87,7 @@ class Report:
             fields.get("member_id", "")[:ID_LENGTH],
             Ballot.parse(fields.get(FIELD, "")),
             Identity.parse(fields),
+            "sentinel_state" in fields and runs_old_release(fields),
         )
 
 

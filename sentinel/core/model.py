@@ -88,6 +88,7 @@ class Server(Node):
     ballot: Ballot | None = None  # its election state from INFO; None without min-sync-replicas
     identity: Identity | None = None
     is_foreign: bool = False  # it belongs to another group; see outsiders.py
+    is_outdated: bool = False  # a member that is too old to vote or to be promoted
     checked_at: int = NEVER
     refusal: str = ""  # an error text if it denies SHARDIS ELECT to this sentinel
 

@@ -70,5 +70,4 @@ def may_vote(server: Server, answering: Sequence[Server]) -> bool:
     witnesses = [one for one in answering if one.endpoint.run_id != run_id]
     if not witnesses or (server.ballot and server.ballot.is_chosen):
         witnesses.append(server)
-    # Version 0.4.0 reports no members.
-    return any(one.identity is None or one.identity.lists(run_id) for one in witnesses)
+    return any(one.identity and one.identity.lists(run_id) for one in witnesses)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from protocol.version import TOO_OLD
 from sentinel.core import fencing, outsiders
 from sentinel.core.election import observe_epoch
 from sentinel.core.environment import NEVER, Value
@@ -62,7 +63,9 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
         notify(state, group, "+volume-lost", server)
     fencing.note_progress(state, group, server.ballot, report.ballot)
     server.member_id, server.ballot = report.member_id, report.ballot
-    server.identity = report.identity
+    if report.is_outdated and not server.is_outdated:
+        notify(state, group, "+outdated", server, TOO_OLD)
+    server.identity, server.is_outdated = report.identity, report.is_outdated
     outsiders.review(state, group)
     if server.is_foreign:
         return

@@ -54,7 +54,7 @@ def _is_eligible(state: State, group: Group, replica: Server) -> bool:
         replica.is_connected
         and not replica.is_down
         and not is_alias(replica, group.primary)
-        and not (replica.is_foreign or is_unlisted(group, replica))
+        and not (replica.is_foreign or replica.is_outdated or is_unlisted(group, replica))
         and replica.replication.priority != 0
         and not replica.replication.is_blank
         and replica.replication.link_down_ms <= link_down_max

@@ -84,7 +84,7 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                 handshake.psync2 |= value.lower() == b"psync2"
                 handshake.sync |= value.lower() == b"sync"
                 handshake.json_rules |= value.lower() == b"json-rules"
-            case b"version":  # accepting it tells a replica that we are newer than 0.2.0
+            case b"version":  # a replica takes a server that rejects it for Redis
                 release = tuple(map(int, re.findall(rb"\d+", value[:16])))
                 handshake.narrow_version = has_narrow_listpacks("valkey", release)
             case b"ack" | b"getack":

@@ -11,7 +11,8 @@ from random import Random
 
 import pytest
 
-from protocol.settings.json_rules import CLAMPS_INDEXES, OLD_FILTERS, SHARDIS_0_2, rules_of_redis
+from protocol.settings.json_rules import CLAMPS_INDEXES, OLD_FILTERS, rules_of_redis
+from replication.replica.errors import LinkError
 from replication.replica.handshake import greet
 from shards.execution.batch.replay import run_replicated
 from tests.property.test_moving_values import Logged
@@ -65,22 +66,25 @@ def test_a_replica_of_the_old_version_follows_its_rules():
     assert digest(replay(new_shard(), log.text)) == digest(shard)
 
 
-@pytest.mark.parametrize(
-    ("version", "probe", "is_old"),
-    [
-        (UNRECOGNIZED, b"-ERR wrong number of arguments for 'shardis' command", True),
-        (UNRECOGNIZED, b"-ERR unknown command 'SHARDIS', with args beginning with: ", False),
-        (b"+OK", b"-ERR wrong number of arguments for 'shardis' command", False),
-    ],
-)
-def test_the_handshake_recognizes_the_old_version(version, probe, is_old):
-    dialog, result = greet(defaultdict(int)), None
+KNOWS_SHARDIS = b"-ERR wrong number of arguments for 'shardis' command"
+
+
+def shake_hands(version, probe):
+    """Return the rules that a replica adopts after these replies to REPLCONF and SHARDIS."""
+    dialog = greet(defaultdict(int))
     try:
         for reply in None, b"+PONG", b"+OK", b"+OK", version, *HELLO, probe:
             dialog.send(reply)
     except StopIteration as end:
-        result = end.value
-    assert result == (SHARDIS_0_2 if is_old else 0)
+        return end.value
+    return None
+
+
+def test_the_handshake_refuses_the_old_version():
+    with pytest.raises(LinkError, match="The master is older than shardis"):
+        shake_hands(UNRECOGNIZED, KNOWS_SHARDIS)
+    assert shake_hands(UNRECOGNIZED, b"-ERR unknown command 'SHARDIS'") == 0
+    assert shake_hands(b"+OK", KNOWS_SHARDIS) == 0
 
 
 @pytest.mark.parametrize(

@@ -204,8 +204,9 @@ def test_a_stored_promise_binds_a_restarted_node_and_a_mere_vote_does_not():
     assert (b.follow(a), c.follow(a)) == (False, True)
 
 
-def test_a_ballot_of_version_0_4_parses():
-    assert Ballot.parse(str(CURRENT).removesuffix(",group=0")) == CURRENT
+def test_a_ballot_may_have_more_fields_but_no_fewer():
+    assert Ballot.parse(f"{CURRENT},later=1") == CURRENT
+    assert Ballot.parse(str(CURRENT).removesuffix(",group=0")) is None
 
 
 def test_a_planned_switch_keeps_the_primary_only_if_it_is_ahead():

@@ -375,6 +375,24 @@ def test_an_outsider_neither_votes_nor_wins(group_id):
     assert not [order for order in outsider.orders if order.startswith(forbidden)]
 
 
+def test_a_member_that_is_too_old_neither_votes_nor_wins(monkeypatch):
+    def info(one):
+        return f"shardis_version:{versions.get(one, '0.10.0')}\r\n{real(one)}"
+
+    world, real = Deployment(), Member._info
+    a, b, c = world.servers
+    versions = {c: "0.9.0"}
+    monkeypatch.setattr(Member, "_info", info)
+    world.run(5000)
+    assert world.seen("+outdated")
+    assert a.node.is_primary
+    a.crash()
+    world.run(30_000)
+    assert (b.node.is_primary, c.node.is_primary) == (False, False)
+    versions.clear()
+    world.await_write()
+
+
 def test_a_foreign_primary_at_the_primary_s_address_is_replaced():
     world = Deployment()
     a = world.servers.pop(0)

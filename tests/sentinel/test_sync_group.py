@@ -198,7 +198,7 @@ def test_a_listed_redis_replica_confirms_no_write(fleet):
     primary = start("shardis", first, *member)
     start("ours", first + 3, f"sentinel monitor main 127.0.0.1 {first} 1")
     fleet.until(lambda: info(primary)["sentinel_state"] == "asking")
-    await_reason(fleet, primary, "is an older version")
+    await_reason(fleet, primary, "is Redis")
     assert primary.ask("REPLICAOF NO ONE") == "OK"
     fleet.until(lambda: all(info(one)["master_link_status"] == "up" for one in olds))
     assert primary.ask("WAIT 2 0") == "2"

@@ -10,16 +10,16 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from protocol.version import TOO_OLD
 from router.common.info import Fields
 from router.control.group.membership.decision import Address
-from router.control.group.membership.queries import LoginError, Queries, QueryError
+from router.control.group.membership.queries import LoginError, Outdated, Queries, QueryError
 from router.control.health import steps
 
 UNFIT_FLAGS: Final = frozenset({"s_down", "disconnected"})
 DENIED: Final = "rejects this server's sentinel-auth-pass, or denies it SENTINEL"
 SILENT: Final = "does not answer"
 NO_VOTE: Final = "cannot vote, because it cannot write its config file"
-TOO_OLD: Final = "is too old to tell whether it can vote"
 LINK_DOWN_FACTOR: Final = 10
 """A sentinel skips a replica whose link is down for this many times down-after-milliseconds."""
 SENTINELS_MIN: Final = 3
@@ -38,7 +38,6 @@ class Outlook(NamedTuple):
     candidates: list[str]  # those of the replicas that it could promote; "" if unannounced
     promotable: Sequence[tuple[Address, str]] = ()  # the announced candidates, with their run IDs
     login: steps.Login | None = None  # None if it does not tell
-    doubt: str = ""  # why it may be unable to vote after all
 
     @property
     def needed(self) -> int:
@@ -62,18 +61,17 @@ async def survey(
     # Whether or not it could lead, a sentinel that votes is a vote that its machine takes along.
     voting = [host for (host, _), text in texts.items() if text not in (SILENT, NO_VOTE)]
     machines = await asyncio.gather(*map(queries.machine_of, voting))
-    able = {at: x for at, x in zip(sentinels, found, strict=True) if isinstance(x, Outlook)}
-    outlooks = list(able.values())
+    outlooks = [one for one in found if isinstance(one, Outlook)]
     loss = after_loss(outlooks, machines) if DENIED not in texts.values() else None
     own = judge([one.login for one in outlooks])
     replicas = await _replica_steps(queries, outlooks, members, own)
-    doubts = [f"sentinel {_name(at)} {one.doubt}" for at, one in able.items() if one.doubt]
+    doubts: list[str] = []
     blocked = [f"{name} {text}" for name, text in replicas.items() if text != steps.POSSIBLE]
     # An election under min-sync-replicas promotes without those commands.
     if replicas and not voters and all(x.startswith(steps.REFUSED) for x in replicas.values()):
         loss = "impossible", "; ".join([*(loss or ())[1:], *blocked])
     else:
-        doubts += blocked or [f"this server {own}"] * (own != steps.POSSIBLE)
+        doubts = blocked or [f"this server {own}"] * (own != steps.POSSIBLE)
     listed = [
         (f"group_sentinel{number}", f"address={_name(at)},state={text or 'ok'}")
         for number, (at, text) in enumerate(texts.items())
@@ -108,8 +106,9 @@ async def _ask(queries: Queries, sentinel: Address, voters: int) -> str | Outloo
             [await queries.machine_of(one["ip"]) for one in candidates] + [""] * unannounced,
             [((one["ip"], int(one["port"])), one["runid"]) for one in candidates],
             login,
-            TOO_OLD if fitness == [] else "",
         )
+    except Outdated:
+        return TOO_OLD
     except QueryError as error:
         if isinstance(error, LoginError) or str(error).startswith("NOPERM"):
             return DENIED

@@ -12,7 +12,7 @@ The server may itself be a replica that relays the client further. `hops` counts
 to detect loops.
 
 `relay-id` identifies the replica. It is sent only to a server that has accepted `REPLCONF
-relay-id`, which version 0.3.0 does not support.
+relay-id`.
 """
 
 from __future__ import annotations

@@ -208,11 +208,11 @@ class Elections:
 
     async def _ask_server(self, address: Address) -> Fields | None:
         survey, info = self._survey, await self._queries.info(address, "server", "replication")
-        if info is not None and self._roster.is_foreign(info):
-            survey.foreigners.add(address)
+        if info is not None and (reason := self._roster.exclusion(info)):
+            survey.excluded[address] = reason
             return None
         if info is not None and address in endpoints_of(self._config["sentinel-servers"]):
-            survey.foreigners.discard(address)
+            survey.excluded.pop(address, None)
             survey.servers[address] = info
         return info
 

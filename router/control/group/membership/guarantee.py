@@ -40,15 +40,15 @@ class Survey:
     sentinels_known: int = 0  # the highest count of sentinels that any sentinel reports
     # Replicas that act as members, but are not in sentinel-servers (see voters.py).
     strangers: list[Address] = field(default_factory=list)
-    foreigners: set[Address] = field(default_factory=set)  # listed, but in another group
+    # Listed servers that take no part, such as those of another group, each with the reason.
+    excluded: dict[Address, str] = field(default_factory=dict)
     down_after_ms: dict[Address, int] = field(default_factory=dict)  # by sentinel
     identity: Identity = field(default_factory=Identity)  # this server's
     watched: dict[str, Watched] = field(default_factory=dict)  # by ID, from the last poll only
 
     def keep_only(self, listed: Collection[Address]) -> None:
         """Forget the servers and sentinels that have been replaced."""
-        self.foreigners.intersection_update(listed)
-        for replies in self.servers, self.sentinels, self.faults, self.down_after_ms:
+        for replies in self.servers, self.excluded, self.sentinels, self.faults, self.down_after_ms:
             for address in replies.keys() - listed:
                 del replies[address]
 
@@ -86,7 +86,7 @@ def obstacle(settings: ConfigValues, survey: Survey) -> str | None:
             return f"sentinel {_name(address)} {problem}"
     for address, info in survey.others.items():
         if "member_id" not in info:
-            return f"{_name(address)} is an older version, or has no sentinel-group"
+            return f"{_name(address)} is Redis, or has no sentinel-group"
         if (ballot := ballot_in(info)) is None:
             return f"{_name(address)} has min-sync-replicas 0"
         if ballot.members != size:
@@ -109,8 +109,9 @@ def why_inactive(settings: ConfigValues, survey: Survey, mode: Mode) -> str | No
             return f"sentinel {_name(address)} {fault}"
         if address not in survey.sentinels:
             return f"sentinel {_name(address)} has not answered yet"
-    if survey.foreigners:
-        return f"{_name(min(survey.foreigners))} belongs to another group"
+    if survey.excluded:
+        address, reason = min(survey.excluded.items())
+        return f"{_name(address)} {reason}"
     if len(survey.others) < len(servers) - 1:
         silent = next(one for one in servers if one not in survey.servers)
         return f"{_name(silent)} has not answered yet"
@@ -121,7 +122,7 @@ def why_inactive(settings: ConfigValues, survey: Survey, mode: Mode) -> str | No
     for address, info in survey.others.items():
         if (theirs := Identity.parse(info)) and survey.identity.has_other_members(theirs):
             return f"{_name(address)} has other sentinel-servers"
-        if theirs and theirs.databases not in (0, own := settings["databases"]):
+        if theirs and theirs.databases != (own := settings["databases"]):
             return f"{_name(address)} has {theirs.databases} databases instead of {own}"
     primaries = {x.get("member_id") for x in survey.servers.values() if x.get("role") == "master"}
     for address, info in survey.servers.items():
@@ -129,8 +130,6 @@ def why_inactive(settings: ConfigValues, survey: Survey, mode: Mode) -> str | No
             return f"{_name(address)} has stopped replicating: see its master_link_error"
         if info.get("role") == "slave" and info.get("member_id") in primaries:
             return f"{_name(address)} has a copy of the primary's volume, and has not synced yet"
-    if any(info.get("slave_read_only") == "0" for info in survey.others.values()):  # up to 0.5.0
-        return "replica-read-only is no, so an election can promote a replica with other data"
     # An election waits for the old primary's lease, but no longer than down-after-milliseconds.
     ballots = filter(None, map(ballot_in, survey.others.values()))
     lease_ms = max((settings["sync-replicas-timeout"], *(one.lease_ms for one in ballots)))

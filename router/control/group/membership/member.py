@@ -186,8 +186,8 @@ class Member:
         is_own, info = await self.queries.identify(named)
         if is_own is None:
             return f"cannot resolve the primary's hostname {named[0]}"
-        if info is not None and self.roster.is_foreign(info):
-            return "the sentinels name {}:{}, which belongs to another group".format(*named)
+        if info is not None and (reason := self.roster.exclusion(info)):
+            return "the sentinels name {}:{}, which {}".format(*named, reason)
         is_vacant = (
             replication.is_asking if is_own else (info or {}).get("sentinel_state") == "asking"
         )
@@ -281,7 +281,7 @@ class Member:
         answers = await asyncio.gather(*map(self.queries.identify, addresses))
         pairs = zip(addresses, answers, strict=True)
         found = {address: info for address, (is_own, info) in pairs if not is_own}
-        return {at: None if x and self.roster.is_foreign(x) else x for at, x in found.items()}
+        return {at: None if x and self.roster.exclusion(x) else x for at, x in found.items()}
 
     async def _advance_handover(self, replicas: int) -> str:
         """Take the next step in handing the primary role to a replica.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from protocol.client.reply_reader import ReplyReader
 from protocol.client.requests import encode
 from protocol.settings.words import bytes_of, text_of
+from protocol.version import TOO_OLD
 from router.config import Config
 from router.config.endpoints import endpoints_of
 from router.control.group.membership.decision import Address, Fields, View, info_fields
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 TIMEOUT_SECONDS: Final = 3.0
 REPLY_BYTES_MAX: Final = 1 << 20
 REPLY_DEPTH_MAX: Final = 4
+REPORT_FIELDS: Final = 9
+"""The length of the reply to SENTINEL LEADER-EPOCH. Later releases may add to it."""
 
 
 class QueryError(Exception):
@@ -31,6 +34,10 @@ class QueryError(Exception):
 
 class LoginError(QueryError):
     """The credentials were rejected, or are missing."""
+
+
+class Outdated(QueryError):
+    """The reply is from a release that is too old to be a peer."""
 
 
 class Watched(NamedTuple):
@@ -97,22 +104,23 @@ class Queries:
         questions = [(word, name) for word in ("LEADER-EPOCH", "MASTER", "REPLICAS")]
         try:
             id, report, flat, listed = await self._ask(sentinel, ("MYID",), *questions)
-            epoch, count, problem, *rest = report
+            epoch, count, problem, fault, has_quorum, *_ = _whole(report)
             group = _pairs(flat)
             settings = int(group["config-epoch"]), int(group["down-after-milliseconds"])
-            fault = str(rest[0]) if rest else ""  # 0.4.0 reports none
             replicas = {(x["ip"], int(x["port"])): x["runid"] for x in map(_pairs, listed)}
             hidden = int(group["num-slaves"]) - len(listed)
-            has_quorum = all(map(int, rest[1:2]))  # 0.5.0 does not tell
-            watched = Watched(group["runid"], replicas, hidden, has_quorum)
-            return Votes(str(id), int(epoch), int(count), str(problem), *settings, fault, watched)
+            watched = Watched(group["runid"], replicas, hidden, bool(int(has_quorum)))
+            state = str(id), int(epoch), int(count), str(problem)
+            return Votes(*state, *settings, str(fault), watched)
+        except Outdated:
+            return Votes("", fault=TOO_OLD)
         except LoginError:
             return Votes("", fault="rejects sentinel-auth-pass")
         except QueryError as error:
             if str(error).startswith("ERR No such master"):
                 return Votes("", fault="does not monitor this group")
             if str(error).lower().startswith("err unknown"):
-                return Votes(str(sentinel), problem="is Redis's, Valkey's or an older version")
+                return Votes(str(sentinel), problem="lacks SENTINEL LEADER-EPOCH, as Redis's does")
             if str(error).startswith("NOPERM"):
                 return Votes(str(sentinel), problem="denies SENTINEL LEADER-EPOCH")
         except KeyError, TypeError, ValueError:
@@ -133,7 +141,7 @@ class Queries:
     async def fitness(self, sentinel: Address) -> list[Any] | None:
         """Return the part of SENTINEL LEADER-EPOCH from `can_vote` on. Raises QueryError.
 
-        It is empty up to 0.8.0, and None for Redis's or Valkey's sentinel.
+        It is None for Redis's or Valkey's sentinel.
         """
         try:
             (report,) = await self._ask(sentinel, ("LEADER-EPOCH", self._config["sentinel-group"]))
@@ -141,7 +149,7 @@ class Queries:
             if str(error).lower().startswith("err unknown"):
                 return None
             raise
-        return list(report[5:])
+        return _whole(report)[5:]
 
     async def machine_of(self, host: str) -> str:
         """Return a host's IP address, or its name if that cannot be resolved."""
@@ -284,6 +292,12 @@ class Queries:
         finally:
             writer.transport.abort()
         return replies[: len(commands)]
+
+
+def _whole(report: list[Any]) -> list[Any]:
+    if len(report) < REPORT_FIELDS:
+        raise Outdated
+    return report
 
 
 def _pairs(flat: list[str]) -> Fields:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from protocol.version import TOO_OLD, runs_old_release
 from replication.election.identity import SILENT, STANDING_FIELD, Identity, Standing, tag
 from replication.history import NO_ID
 from router.common.log import logger
@@ -78,6 +79,15 @@ class Roster:
     def is_foreign(self, info: Fields) -> bool:
         return self.identity.is_foreign(Identity.parse(info))
 
+    def exclusion(self, info: Fields) -> str:
+        """Return why a server's INFO counts for nothing in this group, or "" if it counts.
+
+        Such a server is reported, and otherwise treated as silent, so it suspends no rule.
+        """
+        if self.is_foreign(info):
+            return "belongs to another group"
+        return TOO_OLD if _is_old_member(info) else ""
+
     @property
     def running(self) -> list[Address]:
         """The members that have answered their last poll."""
@@ -119,7 +129,7 @@ class Roster:
         """
         own, replication = self._config["databases"], self._replication
         identities = (Identity.parse(self._servers.get(at, {})) for at in self.listed)
-        fewer = sum(0 < one.databases < own for one in identities if one)
+        fewer = sum(one.databases < own for one in identities if one)
         before = replication.has_extra_databases
         replication.has_extra_databases = fewer >= max(len(self.listed) - 1, 2)
         return replication.has_extra_databases != before
@@ -198,6 +208,8 @@ class Roster:
                 raise
             return "" if await self._is_member(address, {}) else UNLISTED
         info = info_fields(str(reply))
+        if _is_old_member(info):
+            return f"it {TOO_OLD}"
         theirs = Identity.parse(info)
         if theirs is not None and not self.identity.is_kin(theirs):
             with contextlib.suppress(TimeoutError):  # this server may have just started
@@ -231,3 +243,8 @@ class Roster:
         status = self._replication.replicator.status
         own = {status.replid, status.replid2, *self._tracker.replids} - {NO_ID}
         return not own.isdisjoint((info.get("master_replid"), info.get("master_replid2")))
+
+
+def _is_old_member(info: Fields) -> bool:
+    """Without sentinel-group, an old server is like Redis, and can be migrated into a group."""
+    return "sentinel_state" in info and runs_old_release(info)

@@ -232,7 +232,7 @@ class Tracker:
         if primary is not None and self._replication.is_link_up:
             info = await self._queries.info(primary)
         if info is not None and "member_id" not in info:
-            return None  # the primary runs an earlier release, or is outside the group
+            return None  # the primary is Redis, or has no sentinel-group
         theirs = None if info is None else position_in(info)
         for source in (theirs, known):
             if source is not None and source.replid == status.replid:

@@ -146,7 +146,7 @@ def agree(ledger: Ledger, subject: str, local: Local, *, is_in_files: bool) -> N
     # Without a clock, the entries get the earliest possible timestamps, so a command that is in
     # flight on another member wins.
     draft = Ledger(lambda: 0, entries)
-    # Retired entries are updated too, because releases up to 0.6.0 still apply them.
+    # Entries are updated even if they are then retired. Every member must write the same ones.
     if subject == LOGIN:
         draft.put(*login_entry(json.loads(local.value)))
     elif subject in entries:

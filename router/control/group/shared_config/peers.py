@@ -26,8 +26,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final
 
+from protocol.version import TOO_OLD, runs_old_release
 from router.control.group.membership.decision import Address, info_fields
-from router.control.group.membership.queries import LoginError, Queries, QueryError
+from router.control.group.membership.queries import LoginError, Outdated, Queries, QueryError
 from router.control.group.shared_config.claims import Claims, Known, parse_claims
 from router.control.group.shared_config.ledger import (
     LOGIN,
@@ -56,7 +57,6 @@ class Kind(Enum):
     OWN = auto()  # this server
     MEMBER = auto()
     DENYING = auto()  # it answers, but denies INFO or SHARDIS SHARE
-    OLDER = auto()
     STRANGER = auto()  # it has no sentinel-group
 
 
@@ -192,7 +192,9 @@ class Peers:
             peer.differences = []
             if not str(error).startswith(DENIALS):
                 peer.error = REJECTS if isinstance(error, LoginError) else "no reply"
-                if str(error) == FOREIGN:
+                if isinstance(error, Outdated):
+                    peer.kind, peer.error = Kind.MEMBER, f"it {TOO_OLD}"
+                elif str(error) == FOREIGN:
                     peer.error = "it has other sentinels, so it seems to belong to another group"
                 if peer.kind is Kind.UNKNOWN and await self._queries.is_announced(peer.address):
                     peer.kind = Kind.OWN
@@ -207,16 +209,17 @@ class Peers:
     async def _identify(self, peer: Peer) -> bool:
         """Return whether `peer`'s INFO shows another server that supports SHARDIS SHARE.
 
-        If not, record the reason in `peer.kind` and `peer.error`.
+        If not, record the reason in `peer.kind` and `peer.error`. Raises QueryError, also for a
+        member that is too old: like one that is down, it confirms nothing and waives no quorum.
         """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"
         if info.get("run_id") == self._queries.run_id:
             peer.kind, peer.error = Kind.OWN, ""
-        elif FIELD in info:
+        elif FIELD in info or "sentinel_state" in info:
+            if runs_old_release(info):
+                raise Outdated
             return True
-        elif "sentinel_state" in info:
-            peer.kind, peer.error = Kind.OLDER, "it is an older version"
         else:
             peer.kind, peer.error = Kind.STRANGER, "it is Redis, or has no sentinel-group"
         return False
@@ -236,7 +239,7 @@ class Peers:
         reply = await self._share(
             peer, {"digest": digest, "claims": own, "edited": [*state.local], **hashes}
         )
-        claims = parse_claims(reply.get("claims", {}))  # 0.4.0 has none
+        claims = parse_claims(reply["claims"])
         peer.is_primary, peer.link = bool(reply["is_primary"]), str(reply["link"])
         if "index" in reply:
             entries, wants = ledger.compare(parse_entries(reply["index"]))
@@ -254,7 +257,7 @@ class Peers:
             if not is_view(listed):
                 raise ValueError("invalid users")
             peer.files = (listed or files) if "files" in reply else None
-            peer.view = digest, theirs, set(reply.get("in_files", ()))  # 0.6.0 does not tell
+            peer.view = digest, theirs, set(reply["in_files"])
         peer.claims = claims  # only now do we have the changes of those that were released
         return bool(reply["is_stored"])
 

@@ -22,6 +22,7 @@ from actors.system.disk_queue import CONFIG_DISK
 from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of, text_of
+from protocol.version import TOO_OLD
 from replication.election.identity import Identity
 from router.acl.users import Acl, UsersError
 from router.common.log import logger
@@ -250,8 +251,7 @@ class Sharing:
                     await self._apply(0)
                     await self._store()
                     self.peers.begin_round()
-                    unable = Kind.DENYING, Kind.OLDER
-                    is_urgent = any(one.error and one.kind not in unable for one in self._members)
+                    is_urgent = any(x.error and x.kind is not Kind.DENYING for x in self._members)
                     pause = ROUND_SECONDS if self._is_informed and not is_urgent else None
                     next_round = time.monotonic() + (pause or URGENT_ROUND_SECONDS)
                     self._review()
@@ -384,10 +384,10 @@ class Sharing:
         """Whether the other servers of the sentinel group are able to store our config changes.
 
         If not, changes are accepted without a second copy, so that an operator can repair the group
-        or finish an upgrade.
+        or finish a migration from Redis.
         """
         kinds = {one.kind for one in self._members}
-        return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
+        return kinds != {Kind.DENYING} and Kind.STRANGER not in kinds
 
     @property
     def _wants_quorum(self) -> bool:
@@ -669,13 +669,14 @@ class Sharing:
         """Handle SHARDIS SHARE, by which another server syncs users, settings and scripts with us.
 
         `data` and the result are JSON (see peers.py). `caller` is the sender's client ID. Raises
-        CommandError if the request is malformed, or from another group.
+        CommandError if the request is malformed, too old, or from another group.
         """
         state, reply = self.state, dict[str, Any]()
         try:
             request = dict(json.loads(data))
-            origin = request.get("origin")  # 0.4.0 sends none
-            if origin is not None and not self._origin().matches(Origin(*origin)):
+            if "origin" not in request or ("digest" in request and "edited" not in request):
+                raise CommandError(f"ERR The sender {TOO_OLD}".encode())
+            if not self._origin().matches(Origin(*request["origin"])):
                 raise CommandError(FOREIGN.encode())
             entries = parse_entries(request.get("entries", {}))
             claims = parse_claims(request.get("claims", {}))

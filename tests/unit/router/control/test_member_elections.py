@@ -184,7 +184,6 @@ def test_the_guarantee_is_inactive_while_a_link_is_stopped():
     ("others", "is_active", "priority"),
     [
         ((16, 16), True, 100),
-        ((0, 0), True, 100),  # an earlier release does not say
         ((8, 16), False, 100),
         ((32, 32), False, 100),
         ((8, 8), False, 0),
@@ -205,11 +204,26 @@ def test_members_that_differ_in_databases(others, is_active, priority):
     assert member.elections._ballot(Status()).priority == priority
 
 
-def test_the_guarantee_is_inactive_while_a_replica_is_writable():
+@pytest.mark.parametrize("lacking", [(), (FIELD,), (FIELD, "member_id")])
+def test_a_member_that_is_too_old_is_reported_and_suspends_no_rule(lacking):
     member = Member()
-    member.infos[SERVERS[2]]["slave_read_only"] = "0"
-    assert "replica-read-only" in member.survey()
+    info = member.infos[SERVERS[2]]
+    info["shardis_version"] = "0.9.0"
+    for name in lacking:
+        del info[name]
+    assert member.survey().startswith("server:3 is older than shardis 0.10.0")
     assert member.elections.is_binding
+    member.infos[SERVERS[2]] = member_info("3") | {"shardis_version": "0.10.0"}
+    assert member.survey() is None
+
+
+def test_a_member_that_is_too_old_is_not_replicated():
+    roster = Member().elections._roster
+    reply = "sentinel_state:ready\r\nshardis_version:{}\r\n"
+    roster._queries.ask_server = AsyncMock(side_effect=map(reply.format, ("0.9.0", "0.10.0")))
+    roster._tracker.replids, roster._replication.is_blank = [], False
+    assert asyncio.run(roster.refusal(SERVERS[1])).startswith("it is older than shardis 0.10.0")
+    assert asyncio.run(roster.refusal(SERVERS[1])) == ""
 
 
 def test_a_sentinel_that_refuses_the_query_is_reported_but_has_no_vote():

@@ -86,7 +86,7 @@ def test_a_corrupt_record_is_refused(data):
         Record.decode(data)
 
 
-LEGACY = {name: value for name, value in member(None).items() if name != "member_position"}
+UNPLACED = {name: value for name, value in member(None).items() if name != "member_position"}
 STARTS = {  # (named primary's position, it has keys, another member's INFO, the primary resumes)
     "emptied later": (at(7, 20), False, member(at(7, 10)), True),
     "emptied in a later epoch": (at(8, 0), False, member(at(7, 10)), True),
@@ -98,7 +98,7 @@ STARTS = {  # (named primary's position, it has keys, another member's INFO, the
     "earlier epoch": (at(6, 99), True, member(at(7, 1), keys=False), False),
     "lost volume": (None, False, member(at(7, 10), keys=False), False),
     "restored from a backup": (None, True, member(at(7, 10)), False),
-    "beside an earlier release": (at(7, 20), False, LEGACY, False),
+    "beside a server without a position": (at(7, 20), False, UNPLACED, False),
     "beside a loading replica": (at(7, 20), True, member("pending"), False),
     "lost volume and no answer": (None, False, None, False),
     "no answer": (at(7, 20), True, None, False),
@@ -134,7 +134,7 @@ SUCCESSIONS = {  # (replica's position, named primary's INFO, third's INFO, the 
     "named restored": (at(7, 20), named(None), BLANK, False),
     "third missing": (at(7, 20), LOST, None, False),
     "third loading": (at(7, 20), LOST, member("pending", keys=False), False),
-    "third of an earlier release": (at(7, 20), LOST, LEGACY, False),
+    "third without a position": (at(7, 20), LOST, UNPLACED, False),
     "neither has a position": (None, LOST, member(None), False),
 }
 

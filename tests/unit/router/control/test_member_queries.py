@@ -1,13 +1,18 @@
-"""Slow DNS lookups do not break the queries between the servers of a Sentinel group.
+"""The queries between the servers of a Sentinel group survive slow DNS lookups and old sentinels.
 
 A query waits for the first lookup of a name, even beyond the query timeout. Later queries use the
 cached address.
 """
 
 import asyncio
+from unittest.mock import AsyncMock
 
+import pytest
+
+from protocol.version import TOO_OLD
 from router.common import resolver
 from router.control.group.membership import queries
+from router.control.health import readiness
 
 CONFIG = dict.fromkeys(("masteruser", "masterauth", "tls-replication", "bind-source-addr"), "")
 
@@ -39,3 +44,12 @@ def test_a_lookup_may_outlast_the_query_timeout_and_only_the_first_is_waited_for
     monkeypatch.setattr(resolver, "REFRESH_SECONDS", 0)
     monkeypatch.setattr(resolver, "REST_FACTOR", 0)
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("report", [[7, 3, ""], [7, 3, "", "", 1]])
+def test_a_sentinel_that_is_too_old_is_reported_and_has_no_vote(report):
+    replies = {"MYID": "id", "LEADER-EPOCH": report, "MASTER": [], "REPLICAS": []}
+    client, sentinel = queries.Queries({"sentinel-group": "main"}, str, AsyncMock()), ("a", 1)
+    client._ask = AsyncMock(side_effect=lambda _, *asked: [replies[one[0]] for one in asked])
+    assert asyncio.run(client.votes(sentinel)) == queries.Votes("", fault=TOO_OLD)
+    assert asyncio.run(readiness._ask(client, sentinel, 0)) == TOO_OLD

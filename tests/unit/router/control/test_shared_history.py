@@ -279,4 +279,4 @@ def test_a_member_that_dies_in_a_change_blocks_others_only_for_a_while(monkeypat
 def test_a_malformed_claim_is_rejected(bad):
     member = test_sharing.Member({}, 1)
     with pytest.raises(CommandError, match="Invalid request"):
-        asyncio.run(member.sharing.answer(json.dumps({"claims": bad}).encode(), 0))
+        asyncio.run(member.sharing.answer(member.request(claims=bad), 0))

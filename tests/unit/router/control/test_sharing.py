@@ -16,6 +16,7 @@ import pytest
 
 from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
+from protocol.version import SHARDIS_VERSION, TOO_OLD
 from replication.election.identity import Identity
 from router.acl.users import Acl
 from router.command_line import read_command_line
@@ -56,6 +57,7 @@ class Member:
     def __init__(self, network, port, text=FILE):
         Path("member.conf").write_text(text)
         self.network, self.port, self.denies = network, port, False
+        self.version = SHARDIS_VERSION
         self.config = read_command_line(["member.conf"])
         self.acl = Acl(self.config, TABLE)
         self.sharing = sharing.Sharing(self.config, self.acl)
@@ -81,13 +83,17 @@ class Member:
         if not other.state.accepts(login):
             raise LoginError
         if command[0] == "INFO":
-            return f"run_id:{other.port}\r\nshared_config:ok\r\n"
+            return f"run_id:{other.port}\r\nshared_config:ok\r\nshardis_version:{other.version}"
         if other.denies:
             raise QueryError("NOPERM")
         try:
             return await other.sharing.answer(command[3].encode(), 0)
         except CommandError as error:
             raise QueryError(error.message.decode()) from None
+
+    def request(self, **fields):
+        """Return a SHARDIS SHARE request from this server's group."""
+        return json.dumps({"origin": self.sharing._origin(), **fields}).encode()
 
     async def meet(self):
         await self.sharing.peers.run_round(lambda _: False)
@@ -121,7 +127,7 @@ def test_the_old_password_cannot_change_the_group_through_a_member_that_missed_a
         await a.set_user("default", "resetpass >new")
         c = Member(network, 3, text)
         entries = {"user intruder exists": [1, "yes"]}
-        await c.sharing.answer(json.dumps({"entries": entries}).encode(), 0)
+        await c.sharing.answer(c.request(entries=entries), 0)
         with pytest.raises(CommandError, match="NOREPLICAS"):
             await c.set_user("intruder", "on nopass")
         for one in a, c, a:
@@ -356,12 +362,41 @@ def test_a_damaged_record_is_ignored(damage):
     assert not Member({}, 1).state.scripts
 
 
+def test_members_that_are_too_old_neither_confirm_a_change_nor_waive_the_quorum():
+    async def main():
+        network, a, b, c = await group(STRICT)
+        del network[2], network[3]
+        await a.meet()
+        network |= {2: b, 3: c}
+        b.version = c.version = "0.9.0"
+        await a.meet()
+        errors = [one.error for one in a.sharing.peers.others]
+        assert errors == [f"it {TOO_OLD}"] * 2
+        with pytest.raises(CommandError, match="NOREPLICAS"):
+            await a.set_user("app", "on")
+        b.version = SHARDIS_VERSION
+        for one in a, b:
+            await one.meet()
+        await a.set_user("app", "on")
+        assert b"app" in b.acl.users
+
+    asyncio.run(main())
+
+
+def test_a_request_that_is_too_old_changes_nothing():
+    one, entries = Member({}, 1), {"user intruder exists": [1, "yes"]}
+    for request in json.dumps({"entries": entries}).encode(), one.request(digest="0"):
+        with pytest.raises(CommandError, match="The sender is older than shardis"):
+            asyncio.run(one.sharing.answer(request, 0))
+    assert "user intruder exists" not in one.state.ledger.entries
+
+
 @pytest.mark.parametrize("renamed", ["acl", "config"])
 def test_after_a_rename_only_a_grant_by_name_allows_share(renamed):
     one = Member({}, 1, FILE + "user repl on >old +@all +shardis|share")
     one.config.lines["rename-command"] = [(renamed, ""), ("shardis", "other")]
     parts = one.config, one.acl, one.sharing
-    args = [b"SHARDIS", b"SHARE", b"main", b"{}"]
+    args = [b"SHARDIS", b"SHARE", b"main", one.request()]
     with pytest.raises(CommandError, match="NOPERM"):
         asyncio.run(shardis_share(Call(CALLER, args, MagicMock()), *parts))
     asyncio.run(shardis_share(Call({"id": 1, "user": b"repl"}, args, reply := MagicMock()), *parts))
