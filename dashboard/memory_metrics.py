@@ -37,13 +37,10 @@ GAUGES: Final = (
 
 
 def memory_metrics(info: Mapping[str, str]) -> Iterator[Metric]:
-    """Yield the metrics whose fields the server has. Version 0.7.0 has none."""
     for name, field, help_text in GAUGES:
-        if field in info:
-            yield GaugeMetricFamily(f"shardis_{name}", help_text, value=int(info[field]))
-    if "cache_databases" in info:
-        count = len(info["cache_databases"].split())
-        yield GaugeMetricFamily("shardis_cache_databases", "Number of cache databases.", count)
+        yield GaugeMetricFamily(f"shardis_{name}", help_text, value=int(info[field]))
+    count = len(info["cache_databases"].split())
+    yield GaugeMetricFamily("shardis_cache_databases", "Number of cache databases.", count)
     held = GaugeMetricFamily(
         "shardis_memory_held_bytes", "Memory held beside the keys.", labels=["holder"]
     )

@@ -20,7 +20,6 @@ function compression({ compressed_strings: strings, compressed_stored: stored, c
 
 /** The step of memory pressure, and every holder of a megabyte or more, largest first. */
 function pressure({ memory_pressure: step, memory_held: held }) {
-  if (!step) return "not reported";
   const holders = Object.entries(held).filter(([, size]) => size >= 1 << 20).sort((a, b) => b[1] - a[1]);
   return [step === "ample" ? "no pressure" : `pressure: ${words(step)}`, ...holders.map(([name, size]) => `${words(name)} ${bytes(size)}`)].join(", ");
 }

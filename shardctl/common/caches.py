@@ -1,7 +1,7 @@
 """Reads what INFO memory says about a cache, and holds the tools' one rule for what fits.
 
 `undo` and `migrate` refuse only if the keys that cannot be evicted do not fit. Otherwise they say
-how much the server will evict. Redis and older servers lack most of these fields.
+how much the server will evict. Redis lacks most of these fields.
 """
 
 from __future__ import annotations

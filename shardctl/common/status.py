@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
+from protocol.version import TOO_OLD, runs_old_release
 from shardctl.common.client import Client, ProtocolError
 from shardctl.common.escaping import printable
 from shardctl.common.replication import Replication, replication_from
@@ -49,7 +50,7 @@ class Status:
     slots: list[dict[str, int]]  # slot ranges, with the keys "first", "last" and "shard"
     replication: Replication = field(default_factory=Replication)
     replicator: Process | None = None  # None until replication is first used
-    # INFO's shape_* fields, which explain the shard count. Version 0.3.0 has none.
+    # INFO's shape_* fields, which explain the shard count.
     shape: dict[str, Any] = field(default_factory=dict)
     errors_per_second: float | None = None  # `add_rates` sets these two
     connections_per_second: float | None = None
@@ -152,6 +153,7 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
         raise ProtocolError("this is a sentinel; SENTINEL MASTERS lists the servers it monitors")
     if "shardis_version" not in info:
         raise ProtocolError("the server is not shardis")
+    require_supported(info)
     try:
         _require_main_port(info, tls_port)
         shards, workers = (
@@ -182,6 +184,12 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
         )
     except (KeyError, ValueError, TypeError) as error:
         raise ProtocolError(f"missing or invalid INFO field: {error}") from None
+
+
+def require_supported(info: Mapping[str, str]) -> None:
+    """Raise ProtocolError if INFO server shows a shardis release that is too old."""
+    if runs_old_release(info):
+        raise ProtocolError(f"the server {TOO_OLD}. Use that release's shardctl")
 
 
 def _require_main_port(info: dict[str, str], tls_port: int) -> None:

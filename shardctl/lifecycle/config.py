@@ -124,7 +124,7 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
         health = parse_info(str(client.optional("INFO", "health")))
     if derived.FIELD in health:
         requested = derived.decode(health[derived.FIELD])
-    else:  # 0.8.0 and Redis do not tell
+    else:  # Redis does not tell, and a user may lack INFO
         requested = {name: expected[name] for name in derived.predict(wanted)}
     if running.get("sentinel-group"):  # the sentinels decide, not the file
         del running["replicaof"]

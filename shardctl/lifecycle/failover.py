@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import time
 from dataclasses import replace
 from typing import Final
@@ -13,6 +12,7 @@ import click
 from shardctl.common.client import Client, ServerError, Target, as_dict, config_of
 from shardctl.common.escaping import printable
 from shardctl.common.options import print_result, refuse, server_command
+from shardctl.common.status import parse_info, require_supported
 
 POLL_SECONDS: Final = 0.1
 REPORTS_SECONDS_MAX: Final = 2.0
@@ -33,30 +33,19 @@ def failover(target: Target, as_json: bool, group: str) -> None:
     print_result(as_json, {"group": group, "old_primary": old, "primary": new}, text)
 
 
-def move_primary_away(target: Target) -> None:
-    """Prepare for a restart or upgrade of `target`, by making sure that a replica takes over.
+def announce_restart(target: Target) -> None:
+    """Before a restart or upgrade, print a notice if `target` will first hand over to a replica.
 
-    Do nothing unless `target` is a primary that has replicas and `sentinel-group` set. If the
-    server will fail over by itself, only print a notice.
+    Raises ProtocolError if the server is too old.
     """
     with Client(target) as client:
-        if not leads_group(client):
-            return
-        click.echo(
-            "This is the primary of its group, so it hands over first. "
-            "The pause that follows affects only this server.",
-            err=True,
-        )
-        try:
-            # Servers newer than 0.3.0 fail over by themselves.
-            if json.loads(client.call("SHARDIS", "UPGRADE-STATUS")).get("hands_over"):
-                return
-        except ServerError:  # the ACL user may be allowed to restart, but not to upgrade
-            return
-    _switch(target, "")
-    with Client(target) as client:
+        require_supported(parse_info(client.optional("INFO", "server") or ""))
         if leads_group(client):
-            refuse(f"{target} still leads to the primary. Use the main port of a server.")
+            click.echo(
+                "This is the primary of its group, so it hands over first. "
+                "The pause that follows affects only this server.",
+                err=True,
+            )
 
 
 def leads_group(client: Client) -> bool:

@@ -12,7 +12,7 @@ from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.quantities import Duration
 from shardctl.common.status import parse_info
-from shardctl.lifecycle.failover import move_primary_away
+from shardctl.lifecycle.failover import announce_restart
 
 LOOK_SECONDS: Final = 0.1
 RECONNECTS_MAX: Final = 3
@@ -45,7 +45,7 @@ def restart(target: Target, as_json: bool, what: str, number: int | None, grace:
         raise click.UsageError(
             "use 'worker N' or 'shard N' for one process, 'workers' or 'shards' for all"
         )
-    move_primary_away(target)
+    announce_restart(target)
     with Client(target) as client:
         names = [f"{what} {number}"] if number is not None else _all(client, what)
         wanted = client.call("SHARDIS", "RESTART", str(grace), *names)

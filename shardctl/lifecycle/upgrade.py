@@ -10,7 +10,7 @@ import click
 
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
-from shardctl.lifecycle.failover import move_primary_away
+from shardctl.lifecycle.failover import announce_restart
 from shardctl.lifecycle.restart import GRACE, LOOK_SECONDS
 
 LOST_SECONDS_MAX = 30.0
@@ -29,7 +29,7 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
     disconnected, and new connections wait until the data is loaded. If the new version fails to
     start, the old one resumes. The primary of a group first hands over to a replica.
     """
-    move_primary_away(target)
+    announce_restart(target)
     with Client(target) as client:
         before = json.loads(client.call("SHARDIS", "UPGRADE-STATUS"))
         client.call("SHARDIS", "UPGRADE", str(grace))

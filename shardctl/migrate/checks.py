@@ -9,6 +9,7 @@ from typing import Final
 
 from protocol.introspection.unsupported import data_type
 from protocol.settings.eviction import NO_EVICTION
+from protocol.version import TOO_OLD, runs_old_release
 from shardctl.common.render import number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.checks.model import Finding, risk, wrong
@@ -86,6 +87,8 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         yield wrong(
             f"{target.address} is not shardis.", "Pass the new server as --host and --port."
         )
+    if runs_old_release(ours):
+        yield wrong(f"{target.address} {TOO_OLD}.", "Or start a new target.")
     if theirs.get("run_id") == ours.get("run_id"):
         yield wrong("The source and the target are the same server.", "Check --from and --port.")
     if theirs.get("role") != "master":

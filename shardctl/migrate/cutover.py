@@ -60,7 +60,7 @@ def unfenced(node: Server, record: Record | None) -> dict[str, str]:
     present = node.settings(*FENCE)
     if present[MIN_REPLICAS] != FENCE[MIN_REPLICAS]:
         return present
-    recorded = record.unfenced if record else {}  # 0.5.0 kept none
+    recorded = record.unfenced if record else {}
     return recorded.get(node_name(node.address), present | {MIN_REPLICAS: "0"})
 
 

@@ -12,9 +12,7 @@ from shardctl.migrate.servers import MigrationError, Server
 
 COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")
 UNAVAILABLE: Final = ("ERR unknown", "NOPERM")
-"""Errors for MIGRATE-FROM from an older server, or if it is renamed or denied by an ACL."""
-BEFORE_RECORDS: Final = ("ERR syntax", "ERR Invalid master port", "ERR REPLICAOF", "ERR A restart")
-"""Errors from 0.5.0 and earlier, which take RECORD for a hostname."""
+"""Errors for MIGRATE-FROM if it is renamed or denied by an ACL."""
 
 
 def obstacle(target: Server) -> str:
@@ -31,7 +29,7 @@ def stored_record(target: Server, *new: str) -> str | None:
     (reply,) = target.call_all([(*COMMAND, "RECORD", *new)])
     if not isinstance(reply, ServerError):
         return str(reply)
-    if str(reply).startswith((*UNAVAILABLE, *BEFORE_RECORDS)):
+    if str(reply).startswith(UNAVAILABLE):
         return None
     raise reply
 
@@ -45,9 +43,9 @@ def follow(target: Server, host: str, port: int) -> None:
 
 
 def reset_link(target: Server) -> None:
-    """Restore the target's link settings and delete its record, unless it is too old for that."""
+    """Restore the target's link settings and delete its record, unless it denies that."""
     error = target.refusal(*COMMAND, "RESET")
-    if error and not error.startswith((*UNAVAILABLE, "ERR syntax")):
+    if error and not error.startswith(UNAVAILABLE):
         raise ServerError(error)
 
 

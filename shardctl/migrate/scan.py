@@ -31,7 +31,6 @@ from shardctl.migrate.search import SearchOptions
 from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, require_no_restart
 from shardctl.migrate.timeseries import recreate_rules
 from shardctl.migrate.topology import Topology, connected
-from shardctl.migrate.unrecorded import CHECKPOINT
 
 PASSES_MAX: Final = 3
 SAVE_SECONDS: Final = 1.0
@@ -147,7 +146,6 @@ class ScanMigration:
         if not self.is_resumed:
             target.call_patiently("FLUSHALL")
         self.record.claim(target)
-        target.call("DEL", CHECKPOINT)
         try:
             self._copy_keys(sources, target, progress)
         finally:

@@ -154,12 +154,7 @@ def plan_words(wanted: Sequence[tuple[str, int]]) -> list[str]:
 
 def start(client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str]) -> list[int]:
     """Submit the moves as one plan, and return their IDs. The server may first measure its keys."""
-    try:
-        reply = client.call_patiently("SHARDIS", "MOVE", *plan_words(wanted), *options)
-    except ServerError as error:
-        if len(wanted) == 1 or not str(error).startswith("ERR syntax"):
-            raise
-        return [start(client, [move], options)[0] for move in wanted]  # a server before 0.6.0
+    reply = client.call_patiently("SHARDIS", "MOVE", *plan_words(wanted), *options)
     return reply if isinstance(reply, list) else [reply]
 
 

@@ -32,7 +32,6 @@ EMPTY_SLOT_LOAD: Final = 2.0**-20
 """The load assumed for every slot of an empty cluster, so that its slot counts get balanced."""
 SAMPLED_SECONDS: Final = 3.0
 """How long the shards sample before their per-slot estimates are usable."""
-TOO_OLD: Final = "ERR this server cannot measure its slots' memory. Upgrade it, or balance by keys"
 SHARDIS_ONLY: Final = ("memory", "operations")
 NOISE_SIGMAS: Final = 3
 CPU_SAMPLE_SECONDS: Final = 1.0
@@ -88,21 +87,13 @@ def take_loads(client: Client, by: str) -> list[float]:
     if by == "slots":
         return [1.0] * SLOTS
     if by == "memory":
-        try:
-            return list(json.loads(client.call_patiently("SHARDIS", "SLOT-MEMORY")))
-        except ServerError as error:
-            if str(error).startswith("ERR unknown"):
-                raise ServerError(TOO_OLD) from None
-            raise
+        return list(json.loads(client.call_patiently("SHARDIS", "SLOT-MEMORY")))
     before, began = _slot_stats(client), time.monotonic()  # this also starts the sampling
     time.sleep(SAMPLED_SECONDS)
     after, seconds = _slot_stats(client), time.monotonic() - began
     loads = [0.0] * SLOTS
     for slot, fields in after.items():
-        if "ops" in fields:
-            loads[slot] = max(fields["ops"] - before.get(slot, {}).get("ops", 0), 0) / seconds
-        else:  # before 0.6.0 there is only this average, which lags behind a move
-            loads[slot] = fields["ops_per_sec"]
+        loads[slot] = max(fields["ops"] - before.get(slot, {}).get("ops", 0), 0) / seconds
     return loads
 
 

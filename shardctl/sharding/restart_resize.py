@@ -10,7 +10,7 @@ import click
 from shardctl.common import render
 from shardctl.common.client import Client, Target
 from shardctl.common.options import EXIT_NO, print_json, refuse
-from shardctl.lifecycle.failover import leads_group, move_primary_away
+from shardctl.lifecycle.failover import announce_restart, leads_group
 from shardctl.lifecycle.upgrade import wait_for_upgrade
 
 PRIMARY_LAST: Final = (
@@ -40,7 +40,7 @@ def restart_with(
         click.echo(PRIMARY_LAST, err=True)
     if asks and not click.confirm("Restart the server?", err=True):
         refuse("Nothing was changed.")
-    move_primary_away(target)
+    announce_restart(target)
     with Client(target) as client:
         warning = json.loads(client.call_patiently(*request))["warning"]
     outcome = wait_for_upgrade(target)

@@ -251,7 +251,7 @@ def _restore(
     pairs = [(values(one), into) for one, into in targets.items()]
     operation, result = Operation(dataset.point.id, pairs, reserved, policy), Result()
     with Client(target, exact=True) as client:
-        _clear_interrupted(client, policy)
+        _clear_interrupted(client)
         client.call("SELECT", "0")
         is_whole = not (policy.patterns or into_db)  # or else existing definitions do not matter
         definitions = list(
@@ -298,17 +298,11 @@ def _restore(
     return result
 
 
-def _clear_interrupted(client: Client, policy: Policy) -> None:
+def _clear_interrupted(client: Client) -> None:
     """Delete the temporary keys that interrupted runs of `shardctl undo` left on the server."""
     from shardctl.undo import staging
 
-    markers = staging.leftovers(client)
-    if not policy.again and any(one.keys() & {"begun", "done"} for one in markers.values()):
-        refuse(
-            "An interrupted undo by an earlier release has restored keys without a receipt. "
-            "Finish it with that release's shardctl, or pass --again to restore everything anew."
-        )
-    for database in markers:
+    for database in staging.leftovers(client):
         click.echo(f"Clearing an interrupted undo's keys from database {database}.", err=True)
         staging.discard(client, database, staging.read_fingerprints(client, database))
 

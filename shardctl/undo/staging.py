@@ -10,8 +10,6 @@ records what the undo is doing there:
     owner   the undo's client name. Once that client disconnects, another undo may clear the keys.
     token   a copy of `owner`. Deleting this field makes a commit that is still in flight fail.
     keys:N  until the commit: digests of the staged key names, in chunks numbered from 0
-
-Up to 0.5.0, which kept no receipts, the field `begun` or `done` marked a commit.
 """
 
 from __future__ import annotations
@@ -90,11 +88,10 @@ def spare_databases(client: Client, reserved: Iterable[int]) -> list[int]:
     return sorted({*range(1, count)} - {*take_keyspace(client), *selected, *reserved})[::-1]
 
 
-def _marker(client: Client, database: int) -> dict[str, str]:
+def _owner(client: Client, database: int) -> str | None:
     client.call("SELECT", str(database))
-    names = "owner", "begun", "done"
-    fields = ((name, client.call("HGET", MARKER, name)) for name in names)
-    return {name: value for name, value in fields if value is not None}
+    owner: str | None = client.call("HGET", MARKER, "owner")
+    return owner
 
 
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
@@ -114,17 +111,15 @@ def _in_use(database: int) -> UndoError:
     )
 
 
-def leftovers(client: Client) -> dict[int, dict[str, str]]:
+def leftovers(client: Client) -> list[int]:
     """Find the databases in which interrupted undos have left temporary keys.
 
-    Map each database's number to the main fields of its marker. Raises
-    UndoError if another undo is still running.
+    Raises UndoError if another undo is still running.
     """
-    markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
-    found = {one: marker for one, marker in markers.items() if "owner" in marker}
-    owners = {marker["owner"] for marker in found.values()}
+    owners = {one: _owner(client, one) for one in take_keyspace(client).keys() - {0}}
+    found = [one for one, owner in owners.items() if owner is not None]
     for other in parse_clients(client.call("CLIENT", "LIST")) if found else ():
-        if other["name"] in owners:
+        if other["name"] in owners.values():
             raise UndoError(
                 f"another undo is running, from {other['addr']}. "
                 f"If its machine is gone, run CLIENT KILL ID {other['id']}"
@@ -277,7 +272,7 @@ class Staging:
 
     def release(self) -> None:
         for database in self._claimed:
-            if _marker(self._client, database).get("owner") == self._token:
+            if _owner(self._client, database) == self._token:
                 clear(self._client, database, self._staged[database])
 
     def abandon(self) -> None:
@@ -286,7 +281,7 @@ class Staging:
             for database in self._claimed:
                 # A missing marker means a flush or a commit. A commit may have swapped the
                 # application's keys into this database, and those must not be deleted.
-                owner = _marker(client, database).get("owner")
+                owner = _owner(client, database)
                 if owner == self._token or (owner is None and not self._is_committing):
                     discard(client, database, self._staged[database])
 

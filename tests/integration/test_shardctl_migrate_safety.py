@@ -14,7 +14,7 @@ import pytest
 from shardctl.common.caches import Room
 from shardctl.common.client import Client
 from shardctl.migrate import completion as migrate_completion
-from shardctl.migrate import cutover, unrecorded
+from shardctl.migrate import cutover
 from shardctl.migrate import relay as migrate_relay
 from shardctl.migrate import role as migrate_role
 from shardctl.migrate import search as migrate_search
@@ -647,21 +647,15 @@ def test_the_record_of_a_scan_survives_a_restart_but_no_flush(source, configured
     assert "not empty" in migrate(source, target, *SCAN, code=1)
 
 
-@pytest.mark.parametrize("mode", [MODES[1], RELAY])
-def test_a_migration_that_began_without_a_record_is_finished(source, target, mode):
-    name = f"127.0.0.1:{source.port}"
+def test_a_migration_that_began_without_a_record_is_finished(source, target):
     run(target, "SHARDIS MIGRATE-FROM RESET")
     run(target, "MSET a 1 b 2 c 3")
-    if mode == RELAY:
-        run(target, f"CONFIG SET masteruser shardctl-migrate,{name}")
-        run(target, f"SHARDIS MIGRATE-FROM 127.0.0.1 {free_ports(1)}")
-    else:
-        progress = {"source": name, "cursors": {f"{name}/0": "0"}, "copied": 3}
-        call(target, "SET", unrecorded.CHECKPOINT, json.dumps(progress))
+    run(target, "CONFIG SET masteruser shardctl-migrate")
+    run(target, f"SHARDIS MIGRATE-FROM 127.0.0.1 {free_ports(1)}")
     run(source, "DEL b c")
-    assert "may have lost data" in migrate(source, target, mode, "--yes", "--json", code=1)
+    assert "may have lost data" in migrate(source, target, RELAY, "--yes", "--json", code=1)
     run(source, "MSET b 2 c 3")
-    assert json.loads(migrate(source, target, mode, "--yes", "--json"))["keys"] == 3
+    assert json.loads(migrate(source, target, RELAY, "--yes", "--json"))["keys"] == 3
     assert run(target, "CONFIG GET masteruser")[1] == b""
 
 

@@ -74,9 +74,6 @@ class Link(ReplicationClient):
         The server's INFO then reports the backup's age.
         """
         self._introduce()
-        # shardis 0.3.0 does not know the special PSYNC below, and starts a full sync. Keep that
-        # sync tiny by asking for only the function libraries.
-        self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")
         self._call("PSYNC", ANNOUNCE, -1)
 
     def sync(self, replid: str, offset: int | None, *, rdb_only: bool = False) -> Mark | None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardctl.diagnosis.checks.model import Finding, Level, check, risk
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import Reading
 
 ALERT_SECONDS: Final = 3600
 
@@ -16,7 +16,7 @@ def _moment(seconds: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
 
 
-@check("data_loss", Source.HEALTH)
+@check("data_loss")
 def data_loss(reading: Reading) -> Iterator[Finding]:
     """A shard's crash has lost acknowledged writes (critical for an hour)"""
     if not (losses := reading.count("data_losses")):

@@ -55,7 +55,7 @@ def noreplicas(reading: Reading) -> Iterator[Finding]:
         )
 
 
-@check("failover", Source.HEALTH)
+@check("failover")
 def failover(reading: Reading) -> Iterator[Finding]:
     """A failover is weakened or in doubt (warning), or could not replace the primary's machine"""
     if (state := reading.info.get("failover_readiness", "")) in READINESS:
@@ -78,8 +78,8 @@ def sync_guarantee(reading: Reading) -> Iterator[Finding]:
         yield risk(
             "min-sync-replicas is inactive, so a failover can lose acknowledged writes: "
             f"{reading.info.get('sync_guarantee_reason')}.",
-            "It needs three or more sentinel-servers that all set it, and shardis's sentinels, "
-            "all newer than 0.3.0. Keep sync-replicas-timeout at most down-after-milliseconds.",
+            "It needs three or more sentinel-servers that all set it, and shardis's sentinels. "
+            "Keep sync-replicas-timeout at most down-after-milliseconds.",
         )
 
 
@@ -95,7 +95,7 @@ def drift(reading: Reading) -> Iterator[Finding]:
             )
         else:
             remedy = (
-                "Check that all members are up and newer than 0.3.0, that masteruser may run "
+                "Check that all members are up and upgraded, that masteruser may run "
                 "INFO and SHARDIS SHARE, and see their logs. They catch up by themselves."
             )
         yield risk(f"The group's configuration has drifted: {text}.", remedy)

@@ -59,7 +59,6 @@ def _unevictable(reading: Reading) -> tuple[int, str]:
         return used, "Data that must stay" if caches else subject
     if not (caches or is_volatile):
         return 0, ""
-    # An older server reports no mem_protected.
     return reading.count("mem_protected"), "Data that must stay" if caches else "Data without a TTL"
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from protocol.settings.eviction import CACHE_CAUSES
 from shardctl.common.render import human
 from shardctl.diagnosis.checks.model import Finding, Level, Limits, check, note, risk, wrong
-from shardctl.diagnosis.checks.reading import Reading, Source
+from shardctl.diagnosis.checks.reading import Reading
 
 STEP: Final = Limits(2, 3)
 EFFECTS: Final = {
@@ -41,7 +41,7 @@ HELD_SHARE_MIN: Final = 0.1
 """A holder is the cause if it has at least this share of the memory that the keys leave."""
 
 
-@check("pressure", Source.PRESSURE, limits=STEP)
+@check("pressure", limits=STEP)
 def pressure(reading: Reading) -> Iterator[Finding]:
     """The step of memory pressure, from 1 to 4; or the cache shrank, or something was dropped"""
     total, step = reading.count("total_system_memory"), reading.count("mem_pressure_level")

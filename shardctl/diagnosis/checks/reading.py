@@ -25,8 +25,6 @@ class Source(StrEnum):
     """A part of a reading that can be unavailable by itself."""
 
     INFO = "INFO"
-    HEALTH = "INFO health"
-    PRESSURE = "the memory pressure"
     DISK = "the disk"
     CONFIG = "CONFIG GET"
     SLOWLOG = "SLOWLOG GET"
@@ -109,11 +107,7 @@ class Reading:
     @classmethod
     def of(cls, now: float, status: Status, info: dict[str, str]) -> Reading:
         reading = cls(now, status, info)
-        if "mem_pressure_level" not in info:
-            reading.unread[Source.PRESSURE] = "the server is an older version"
-        if "client_pause_seconds" not in info:
-            reading.unread[Source.HEALTH] = "the server is an older version"
-        elif "disk_free_bytes" not in info:
+        if "disk_free_bytes" not in info:
             reading.unread[Source.DISK] = "it did not respond in time"
         return reading
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -33,7 +32,7 @@ def access(reading: Reading) -> Iterator[Finding]:
     )
 
 
-@check("password", Source.HEALTH)
+@check("password")
 def password(reading: Reading) -> Iterator[Finding]:
     """`requirepass` is set, but the default user needs no password"""
     if reading.count("requirepass_overridden"):
@@ -58,12 +57,12 @@ def denied(reading: Reading) -> Iterator[Finding]:
         yield note(f"Authentication failures since the start: {total}", remedy, Level.ADVICE)
 
 
-@check("certificate", Source.HEALTH)
+@check("certificate")
 def certificate(reading: Reading) -> Iterator[Finding]:
     """A certificate or its issuer has under 14 days and a sixth of its lifetime left"""
     for one in map(parse_fields, with_prefix(reading.info, "certificate").values()):
         name, left = one["directive"], int(one["expires_at"] - reading.now)
-        lifetime = one.get("lifetime", math.inf)  # 0.7.0 does not tell
+        lifetime = one["lifetime"]
         remedy = f"Renew it, and load it with 'shardctl config set {name} FILE'."
         if left <= 0:
             yield wrong(f"The certificate in {name} expired {render.duration(-left)} ago.", remedy)

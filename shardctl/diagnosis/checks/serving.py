@@ -149,7 +149,6 @@ def paused(reading: Reading) -> Iterator[Finding]:
             "If that lasts, the replica is stuck or far behind. Run FAILOVER ABORT.",
         )
         return
-    reading.require(Source.HEALTH)
     if seconds := reading.count("client_pause_seconds"):
         yield risk(
             f"CLIENT PAUSE holds back writes for another {render.duration(seconds)}.",

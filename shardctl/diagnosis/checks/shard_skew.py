@@ -62,8 +62,8 @@ def sparsest(status: Status) -> Process:
 
 def describe_placement(status: Status) -> str:
     """Say when the slots were placed by load, and what the shard with the fewest does now."""
-    shard, age = sparsest(status), status.shape.get("busy_age_seconds")
-    when = "earlier" if age is None else f"{render.duration(age)} ago"  # 0.8.0 does not tell
+    shard, age = sparsest(status), status.shape["busy_age_seconds"]
+    when = f"{render.duration(age)} ago"
     percent = shard.get("cpu_percent")
     return (
         f"The slots were placed around one that was busy {when}. Shard {shard['index']} has the "

@@ -103,7 +103,7 @@ def fsync(reading: Reading) -> Iterator[Finding]:
         )
 
 
-@check("disk", Source.HEALTH, Source.DISK, limits=DISK_PERCENT)
+@check("disk", Source.DISK, limits=DISK_PERCENT)
 def disk(reading: Reading) -> Iterator[Finding]:
     """Percentage of the disk used, unless 10 GB are spare; or no room or right to save"""
     if (found := list(_disk_problems(reading))) and not reading.is_volatile:

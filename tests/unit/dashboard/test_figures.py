@@ -27,8 +27,19 @@ from shardctl.diagnosis.checks.shard_skew import skews
 from tests.meta.sources import ROOT
 
 INFO = """redis_version:7.2.6\r
-shardis_version:0.1.0\r
+shardis_version:0.10.0\r
 run_id:a\r
+mem_free:0\r
+mem_pressure_level:0\r
+mem_refusing_writes:0\r
+mem_keys_exceed_limit:0\r
+mem_cached:0\r
+mem_protected:0\r
+compressed_strings:0\r
+compressed_strings_stored_bytes:0\r
+compressed_strings_plain_bytes:0\r
+maxmemory_auto:0\r
+cache_databases:\r
 process_id:100\r
 uptime_in_seconds:3700\r
 connected_clients:5\r

@@ -408,7 +408,22 @@ def test_config_diff_compares_with_the_defaults_or_a_file(
     assert "nonsense" in run("config", "diff", str(file), port=port).stderr
 
 
-def test_config_diff_skips_what_an_older_server_derives(
+@pytest.mark.parametrize("command", ["upgrade", "restart workers"])
+def test_a_server_that_is_too_old_is_not_restarted(
+    play: Callable[..., Played], command: str
+) -> None:
+    def answer(words: list[str]) -> bytes:
+        asked.append(words[0])
+        return bulk("shardis_version:0.9.0\r\n")
+
+    asked: list[str] = []
+    result = run(*command.split(), port=play(answer).port)
+    assert result.exit_code != 0
+    assert "older than shardis 0.10.0" in result.stderr
+    assert "SHARDIS" not in asked
+
+
+def test_config_diff_skips_what_a_server_derives_without_saying_so(
     play: Callable[..., Played], tmp_path: Path
 ) -> None:
     values = {"maxmemory-auto": "yes", "maxmemory": "1048576", "io-workers": "3"}

@@ -55,7 +55,7 @@ def test_the_screen_has_a_line_for_each_process() -> None:
     add_rates(later, earlier)
     commands = [{"command": "get", "calls_per_second": 1200.0, "microseconds_per_call": 1.5}]
     lines = text(render.screen(Target(port=7000), later, commands)).splitlines()
-    assert lines[0].split()[:3] == ["127.0.0.1:7000", "shardis", "0.1.0"]
+    assert lines[0].split()[:3] == ["127.0.0.1:7000", "shardis", "0.10.0"]
     assert "1,500 ops/s, 7 keys, 2.0K used, 5 clients" in lines[1]
     rows = [line.split() for line in lines]
     assert ["router", "up", "100", "0.0", "0", "8.8K"] in rows

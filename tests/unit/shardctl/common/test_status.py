@@ -18,7 +18,7 @@ from shardctl.common.status import (
 
 INFO = """# Server\r
 redis_version:7.2.6\r
-shardis_version:0.1.0\r
+shardis_version:0.10.0\r
 process_id:100\r
 uptime_in_seconds:3700\r
 connected_clients:5\r
@@ -51,6 +51,11 @@ FIGURES: dict[str, Any] = {
 
 def info(**changes: Any) -> str:
     return INFO.format(**{**FIGURES, **changes})
+
+
+def test_a_server_that_is_too_old_is_refused() -> None:
+    with pytest.raises(ProtocolError, match=r"older than shardis 0\.10\.0"):
+        status_from(info().replace("0.10.0", "0.9.0"))
 
 
 def test_info_is_read_by_name() -> None:

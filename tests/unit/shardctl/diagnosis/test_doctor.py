@@ -182,7 +182,7 @@ def test_a_shard_that_cannot_start_is_not_expected_to_resume() -> None:
 
 
 DAY = 86400
-CERTIFICATE = "certificate0:directive=tls-cert-file,expires_at={:.0f}".format
+CERTIFICATE = "certificate0:directive=tls-cert-file,lifetime=31536000,expires_at={:.0f}".format
 DISK = "disk_total_bytes:{} disk_free_bytes:{} used_memory:{}".format
 REPLICA = "slave0:ip=h,port=1,state=online,offset=1,lag=0 replica_age0:ip=h,port=1,seconds="
 

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dashboard.memory_metrics import memory_metrics
-from shardctl.common.status import parse_info, status_from
-from shardctl.diagnosis.checks.catalog import diagnose
+from dashboard.memory_metrics import GAUGES, memory_metrics
 from shardctl.diagnosis.checks.model import Level
-from shardctl.diagnosis.checks.reading import Reading
-from tests.unit.shardctl.common.test_status import info
 from tests.unit.shardctl.diagnosis.test_doctor import findings
 
 MB = 1 << 20
@@ -97,16 +93,11 @@ def test_only_protected_data_needs_persistence(database, is_found):
     assert bool(found("persistence", figures, save="")) == is_found
 
 
-def test_an_older_server_has_no_pressure_to_check_or_export():
-    fields = parse_info(info())
-    assert "older" in diagnose(Reading.of(0, status_from(info()), fields)).unchecked["pressure"]
-    assert not any(family.samples for family in memory_metrics(fields))
-
-
 def test_the_metrics_name_each_holder():
     fields = {"mem_held_scripts": "7", "mem_drops_clients": "2", "cache_databases": "0 3"}
+    fields |= {field: "0" for _, field, _ in GAUGES}
     samples = [one[:3] for family in memory_metrics(fields) for one in family.samples]
-    assert samples == [
+    assert samples[len(GAUGES) :] == [
         ("shardis_cache_databases", {}, 2),
         ("shardis_memory_held_bytes", {"holder": "scripts"}, 7),
         ("shardis_memory_drops_total", {"holder": "clients"}, 2),
