@@ -34,6 +34,11 @@ COMMANDS: dict[str, list[tuple[Sequence[str | bytes], Any]]] = {
         (["JSON.SET", "j", "$", '["ab","cd"]'], "OK"),
         (["JSON.GET", "j", '$[?(@ =~ "^c")]'], '["cd"]'),
     ],
+    "zstandard": [
+        (["CONFIG", "SET", "compress-strings", "yes"], "OK"),
+        (["SET", "z", "text " * 2000], "OK"),
+        (["EVAL", "return redis.call('MEMORY', 'USAGE', KEYS[1]) < 1000", "1", "z"], 1),
+    ],
     "cbor2": [(["RESTORE", "c", "0", CBOR_DUMP], "OK"), (["JSON.GET", "c"], "[1]")],
     "pyroaring pystemmer numpy numkong usearch": [
         (f"FT.CREATE i SCHEMA t TEXT f VECTOR FLAT {FIELD} h VECTOR HNSW {FIELD}".split(), "OK"),
@@ -43,7 +48,7 @@ COMMANDS: dict[str, list[tuple[Sequence[str | bytes], Any]]] = {
         ([*SEARCH, "*=>[KNN 1 @h $q]", *NEAREST], [1, "d"]),
     ],
 }
-USED_BY_BACKUPS = "zstandard xxhash crcmod"
+USED_BY_BACKUPS = "xxhash crcmod"
 
 
 def call(stream: BinaryIO, words: Sequence[str | bytes]) -> Any:

@@ -12,13 +12,13 @@ import os
 import re
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator
+from compression import zstd
 from datetime import datetime
 from itertools import accumulate, pairwise
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 import xxhash
-import zstandard
 
 from shardctl.backup.archive.stores import CHUNK_BYTES, CorruptError, Store, scratch_file
 
@@ -210,7 +210,7 @@ def compress(stem: str, chunks: Iterable[bytes], write: Callable[[bytes], object
 
     The name is `stem` followed by a checksum of the compressed data.
     """
-    compressor, checksum = zstandard.ZstdCompressor(level=1).compressobj(), xxhash.xxh3_64()
+    compressor, checksum = zstd.ZstdCompressor(level=1), xxhash.xxh3_64()
     for data in map(compressor.compress, chunks):
         checksum.update(data)
         write(data)
@@ -263,7 +263,9 @@ def unpack(store: Store, name: str) -> Iterator[bytes]:
     with tempfile.SpooledTemporaryFile(BUFFERED_BYTES_MAX) as copy:
         verify(store, name, copy)
         copy.seek(0)
-        yield from zstandard.ZstdDecompressor().read_to_iter(copy, write_size=CHUNK_BYTES)
+        with zstd.open(copy) as plain:
+            while chunk := plain.read(CHUNK_BYTES):
+                yield chunk
 
 
 def read_segment(store: Store, segment: Segment) -> tuple[list[Mark], bytes]:
