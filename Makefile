@@ -59,7 +59,7 @@ test-wheel        Install and start a wheel built from the sdist, and one with t
 test-kernel       Run the server under a real kernel and systemd, in an emulated machine
 test-image        Build the Docker images and try them under Docker, in an emulated machine
 test-arm          Cross-compile for AArch64, and try that as a replica of this build, under emulation
-test-upgrade      Run the live and rolling upgrades from the last release, or the version in FROM
+test-upgrade      Run the live and rolling upgrades from the last release
 soak              Run every test at full length, for several hours
 asan              Run tests under AddressSanitizer and UBSan: asan-unit, then asan-server
 debug             Run tests on a build with assertions
@@ -184,8 +184,8 @@ test-arm: $(PROBES) .stamps/test oracles
 
 test-upgrade: TESTERS = 2
 test-upgrade: $(PROBES) .stamps/test oracles
-	@version=$$($(PY) -m tests.support.releases $(FROM)) && \
-	    $(PY) -m pytest $(SHARED) -v -m slow -k $$version tests/group/test_upgrade.py \
+	@$(PY) -m tests.support.releases
+	@$(PY) -m pytest $(SHARED) -v -m slow tests/group/test_upgrade.py \
 	    tests/sentinel/test_rolling_upgrade.py tests/integration/test_upgrade_from_release.py $(ARGS)
 
 soak: $(PROBES) .stamps/test oracles

@@ -275,12 +275,12 @@ def own_server() -> Iterator[Callable[..., Shardis]]:
 
 
 @pytest.fixture
-def released(release: str) -> Path:
-    """The built tree of the version in the test's `release` parameter.
+def released() -> Path:
+    """The built tree of the last release.
 
     The first build outlasts a test's timeout, so mark the test with `timeout(func_only=True)`.
     """
-    return releases.built_tree(release)
+    return releases.built_tree()
 
 
 @pytest.fixture

@@ -14,6 +14,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # the tests build earlier releases from the history
+          fetch-depth: 0 # the tests build the last release from the history
       - uses: ./.github/actions/setup
       - run: make soak TESTS=tests/integration/test_upgrade_from_release.py ARGS=--fail-on-skip

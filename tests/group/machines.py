@@ -68,8 +68,7 @@ def poll(condition, seconds=SETTLE_SECONDS, what=None):
 
 def from_manual(tree, name):
     """Return the code block of docs/guide/three-servers.md whose first line is `# name`."""
-    page = tree / "docs/guide/three-servers.md"
-    manual = (page if page.exists() else tree / "docs/availability.md").read_text()  # up to 0.8.0
+    manual = (tree / "docs/guide/three-servers.md").read_text()
     block = re.search(rf"^# {re.escape(name)}.*?(?=^```)", manual, re.MULTILINE | re.DOTALL)[0]
     return block.replace("PASSWORD", PASSWORD)
 

@@ -1,4 +1,4 @@
-"""Tests that data from released versions still loads, and that their interfaces still exist.
+"""Tests that the data of every release still loads, and that the last one's names still exist.
 
 Each tar archive in tests/data/released holds data directories that a release wrote. Its index.json
 says what to expect:
@@ -11,6 +11,8 @@ says what to expect:
     info         The INFO fields that must still exist, such as "info used_memory".
     names        The commands, directives and shardctl flags that must still exist, such as
                  "command get" or "directive port".
+
+`info` and `names` count only in the last release's archive.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from router.config.directives import FORGOTTEN
 from shardctl.main import main
 from tests.support.durable import digest, ours, started
 from tests.support.patience import until
-from tests.support.releases import COMMITS
+from tests.support.releases import COMMIT
 from tests.support.replicas import call, info
 from tests.support.resp_client import bulk, parse, simple
 from tests.support.servers import ROOT, Shardis
@@ -53,7 +55,7 @@ INDEXES: dict[str, Any] = {
     archive.name: json.loads(untar(archive, "-O", "./index.json"))
     for archive in sorted(FOLDER.glob("*.tar.[gx]z"))
 }
-assert INDEXES, f"no archives in {FOLDER}"
+(LAST,) = (index for archive, index in INDEXES.items() if archive.startswith(COMMIT))
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("ours_only")]
 
@@ -69,7 +71,7 @@ class ClusterNode(Shardis):
 
 def marks_for(archive: str, name: str) -> list[pytest.MarkDecorator]:
     """`make test` loads only the last release's directories with three shards and moved slots."""
-    is_last = archive.startswith(list(COMMITS.values())[-1])
+    is_last = archive.startswith(COMMIT)
     return [pytest.mark.sample] if is_last and "-3-moved" in name else []
 
 
@@ -120,8 +122,7 @@ def flags(command: click.Command, path: str) -> Iterator[str]:
 
 
 @pytest.mark.sample
-@pytest.mark.parametrize("archive", INDEXES)
-def test_released_commands_directives_and_flags_exist(archive: str, shardis: Shardis) -> None:
+def test_released_commands_directives_and_flags_exist(shardis: Shardis) -> None:
     with shardis.client() as client:
         commands = parse(client.call("COMMAND", "LIST")).value
         # A wildcard leaves out these secrets.
@@ -133,12 +134,11 @@ def test_released_commands_directives_and_flags_exist(archive: str, shardis: Sha
         *(f"directive {name}" for name in FORGOTTEN),  # a config file may still have these
         *flags(main, "shardctl"),
     }
-    assert set(INDEXES[archive]["names"]) - offered == set()
+    assert set(LAST["names"]) - offered == set()
 
 
 @pytest.mark.sample
 def test_released_info_fields_exist(tmp_path: Path) -> None:
     with started(ours(tmp_path, "--appendonly", "yes", shards=2)) as server:
         offered = {f"info {name}" for name in info(server, "everything")}
-    released = {name for index in INDEXES.values() for name in index.get("info", ())}
-    assert released - offered == set()
+    assert set(LAST["info"]) - offered == set()

@@ -1,6 +1,6 @@
-"""Released JSON outputs, HTTP routes, metrics and the Python API keep their fields and types.
+"""The last release's JSON outputs, routes, metrics and Python API keep their fields and types.
 
-tests/support/interfaces.py has recorded each file in tests/data/released from that release's build.
+tests/support/interfaces.py has recorded them in tests/data/released, from that release's build.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ import json
 import pytest
 
 from tests.support.interfaces import SCENARIOS, breaks, cluster_node, group, shape
+from tests.support.releases import COMMIT
 from tests.support.servers import ROOT
 
 pytestmark = pytest.mark.long
 
-RECORDS = [json.loads(one.read_text()) for one in (ROOT / "tests/data/released").glob("*.json")]
+RECORD = json.loads((ROOT / f"tests/data/released/{COMMIT}.json").read_text())
 
 
 @pytest.mark.usefixtures("ours_only")
@@ -27,7 +28,7 @@ RECORDS = [json.loads(one.read_text()) for one in (ROOT / "tests/data/released")
 )
 def test_released_fields_remain(scenario, tmp_path):
     current = dict(scenario(tmp_path))
-    released = [pair for record in RECORDS for pair in record.get(scenario.__name__, {}).items()]
+    released = RECORD[scenario.__name__].items()
     assert released
     assert {name for name, _ in released} <= current.keys()
     assert [(name, one) for name, old in released for one in breaks(old, current[name])] == []

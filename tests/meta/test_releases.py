@@ -1,10 +1,11 @@
-"""The upgrade tests build each release once, however many processes and clones need it."""
+"""The upgrade tests build the last release once, however many processes and clones need it."""
 
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from protocol.version import OLDEST_PEER
 from tests.support import releases
 
 SETUP = """
@@ -23,7 +24,7 @@ def log(tmp_path, monkeypatch):
     for command in "init -q", "add setup.py", "write-tree":
         output = subprocess.check_output(["git", *command.split()], cwd=tmp_path, text=True)
     monkeypatch.setattr(releases, "ROOT", tmp_path)
-    monkeypatch.setattr(releases, "COMMITS", {"1.0.0": output.strip()})
+    monkeypatch.setattr(releases.built_tree, "__defaults__", (output.strip(),))
     monkeypatch.setenv("SHARDIS_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("BUILD_LOG", str(tmp_path / "log"))
     return tmp_path / "log"
@@ -31,9 +32,9 @@ def log(tmp_path, monkeypatch):
 
 def test_concurrent_callers_and_other_clones_share_one_build(log, tmp_path, monkeypatch):
     with ThreadPoolExecutor(3) as pool:
-        (tree,) = set(pool.map(releases.built_tree, ["1.0.0"] * 3))
+        (tree,) = set(pool.map(lambda _: releases.built_tree(), range(3)))
     monkeypatch.setattr(releases, "ROOT", tmp_path / "another clone")
-    assert releases.built_tree("1.0.0") == tree
+    assert releases.built_tree() == tree
     assert (tree / "extension.so").exists()
     assert log.read_text() == "built\n"
 
@@ -41,7 +42,11 @@ def test_concurrent_callers_and_other_clones_share_one_build(log, tmp_path, monk
 def test_a_failed_build_is_not_kept(log, monkeypatch):
     monkeypatch.setenv("BUILD_ERROR", "no compiler")
     with pytest.raises(subprocess.CalledProcessError):
-        releases.built_tree("1.0.0")
+        releases.built_tree()
     monkeypatch.delenv("BUILD_ERROR")
-    releases.built_tree("1.0.0")
+    releases.built_tree()
     assert log.read_text() == "built\n" * 2
+
+
+def test_the_oldest_peer_is_the_release_that_the_tests_build():
+    assert releases.VERSION == OLDEST_PEER

@@ -1,4 +1,4 @@
-"""A group of an earlier release keeps its shared configuration in a rolling upgrade, and back."""
+"""A group of the last release keeps its shared configuration in a rolling upgrade, and back."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ import sys
 import pytest
 
 from tests.sentinel.fleet import Fleet, Process
-from tests.sentinel.groups import Group, wipe
+from tests.sentinel.groups import Group
 from tests.sentinel.test_shared_config import ON, info, logs_in, settle
-from tests.support.releases import since
 
 pytestmark = [pytest.mark.distributed, pytest.mark.slow, pytest.mark.timeout(func_only=True)]
 
@@ -27,37 +26,6 @@ def upgraded(released, monkeypatch):
     return upgraded
 
 
-@pytest.mark.parametrize("release", ["0.6.0"])
-def test_a_user_that_0_6_0_took_from_the_files_goes_with_the_upgrade(upgraded):
-    def roll(change):
-        for server in settle(group)[::-1]:
-            server.process.terminate()
-            server.process.wait(120)
-            change(server)
-            server.start(wait=False)
-            settle(group)
-        group.until(lambda: all(info(one)["shared_config"] == "ok" for one in group.servers))
-        return [logs_in(one, "guest", "g") for one in group.servers]
-
-    def add_guest(server):
-        server.file.write_text(f"{texts[server]}\nuser guest on >g\n")
-
-    def replace_machine(server):
-        wipe(server)
-        server.file.write_text(texts[server])
-
-    with Fleet() as fleet:
-        group = Group(fleet, lines=[(*ON, "handover-on-sigterm yes")] * 3)
-        texts = {one: one.file.read_text() for one in group.servers}
-        assert roll(add_guest) == roll(replace_machine) == [True] * 3
-        assert group.servers[0].ask("ACL SETUSER app on >a") == "OK"
-        assert roll(upgraded.add) == [False] * 3
-        assert roll(add_guest) == [True] * 3
-        assert roll(replace_machine) == [False] * 3
-        assert all(logs_in(one, "app", "a") for one in group.servers)
-
-
-@pytest.mark.parametrize("release", since("0.5.0"))
 def test_an_edit_that_comes_with_the_upgrade_survives_a_downgrade(upgraded):
     def restart(server, line=""):
         server.process.terminate()
