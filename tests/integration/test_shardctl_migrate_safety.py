@@ -175,26 +175,37 @@ def test_a_cache_that_does_not_fit_during_the_sync_is_refused(source):
 
 @pytest.mark.fresh_interpreter
 @pytest.mark.parametrize(
-    ("keys", "expiring", "kept", "mode"),
+    ("keys", "expiring", "maxmemory", "mode", "fits"),
     [
-        (900, 900, 900, MODES[0]),
-        (1280, 1280, 1100, MODES[0]),
-        (1400, 1400, 1100, MODES[1]),
-        (1100, 70, 1100, MODES[0]),
+        (1280, 1280, "200mb", MODES[0], True),
+        (1400, 1400, "200mb", MODES[1], True),
+        (1100, 70, "200mb", MODES[0], True),
+        (1280, 1280, "100mb", MODES[0], False),
+        (1900, 1900, "200mb", MODES[1], False),
     ],
 )
-def test_a_cache_is_promoted_and_evicts_what_does_not_fit(
-    source, monkeypatch, keys, expiring, kept, mode
+def test_a_cache_is_promoted_and_evicts_what_was_announced(
+    source, keys, expiring, maxmemory, mode, fits
 ):
-    if kept < keys:
-        monkeypatch.setattr(migrate_completion, "SETTLE_SECONDS", 3)
     run(source, f"DEBUG POPULATE {keys} key 100000")
     with source.client() as client:
         client.pipeline(("EXPIRE", f"key:{n}", 9000) for n in range(expiring))
-    run(source, "CONFIG SET maxmemory 200mb maxmemory-policy volatile-lru")
-    with running(*SMALL, shards=1) as target:
-        assert "Done." in migrate(source, target, mode, "--yes", "--copy-config")
-        assert int(run(target, "DBSIZE")) >= kept + 3
+    cache = "--maxmemory", maxmemory, "--maxmemory-policy", "volatile-lru"
+    with running(*SMALL, *cache, shards=1) as target:
+        output = " ".join(migrate(source, target, mode, "--yes").split())
+        assert "Done." in output
+        lost = keys + 3 - int(run(target, "DBSIZE"))
+    if fits:
+        assert lost == 0
+        return
+    # The check estimates from the source's sizes. The question before the cutover uses real ones.
+    share = re.search(r"will evict about ([\d.]+)M of the source's ([\d.]+)M", output)
+    assert 0 < lost <= keys * float(share[1]) / float(share[2])
+    gone = re.search(r"is full, and has evicted (\d+) keys", output)
+    due = re.search(r"no room for all keys, and will evict about ([\d.]+)([BKM])", output)
+    announced = int(gone[1]) if gone else 0
+    announced += float(due[1]) * 1024 ** "BKM".index(due[2]) / 100_000 if due else 0
+    assert lost == pytest.approx(announced, abs=0.03 * keys)
 
 
 @pytest.mark.fresh_interpreter
