@@ -21,10 +21,12 @@ class Reported:
     text: str = REDIS_VERSION
     has_74: bool = True  # 7.4 or later; if False, replies and errors are those of older versions
     is_74: bool = True  # at least 7.4 but below 8.0; for commands that Redis 8 changed
+    has_86: bool = False  # 8.6 or later
 
     def set(self, text: str) -> None:
         self.text, self.has_74 = text, version_number(text) >= version_number("7.4.0")
         self.is_74 = self.has_74 and version_number(text) < version_number("8.0.0")
+        self.has_86 = version_number(text) >= version_number("8.6.0")
 
 
 REPORTED: Final = Reported()

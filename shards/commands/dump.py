@@ -13,18 +13,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from persistence.rdb import blessed
-from persistence.rdb.dump import as_restore, dump, dump_to_send, is_blessed, is_intact, restore
+from persistence.rdb.dump import dump, dump_to_send, restore
 from persistence.rdb.unsupported import payload_refusal
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
 from protocol.settings.json_rules import SHARDIS_0_2
-from protocol.slots import key_slot
 from protocol.strategies import Stepwise
 from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
 from sessions.net.tls_context import migration_context
-from shards.arguments.options import Option, Options, int64
-from shards.commands.cluster import TAKES
-from shards.commands.propagation import propagate_deletion
+from shards.lane.native_only import native_only
 from shards.types.naming import without_links
 from shards.views.list import ListView
 
@@ -33,15 +30,8 @@ if TYPE_CHECKING:
     from protocol.settings.typed import ConfigValues
     from shards.lane.context import Context
 
-BUSY_KEY = b"BUSYKEY Target key name already exists."
-NOT_REPLICABLE = (
-    b"ERR With replicas, MIGRATE between shards can't use COPY or run in a script or transaction"
-)
-BAD_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
-NEWER_VERSION: Final = b". The version is newer than any known one: see rdb-version-check relaxed"
 VERSION_72: Final = 11  # payloads up to this RDB version get Redis 7.2's exact errors
 MODULE_VALUE: Final = b"\7"  # the RDB type byte of a module value
-T_DIGEST: Final = b"TDIS-TYPE"
 UNCHECKED_FOOTER: Final = VERSION_72.to_bytes(10, "little")
 STRUCTURES: Final = {
     9: "Zipmap",
@@ -167,30 +157,6 @@ def migrate_(ctx: Context, args: list[bytes], reply: Reply) -> None:
         targets.close()
 
 
-def idle_time(argument: bytes) -> int:
-    """Parse the argument of IDLETIME."""
-    seconds = int64(argument)
-    if seconds < 0:
-        raise CommandError(b"ERR Invalid IDLETIME value, must be >= 0")
-    return seconds
-
-
-def frequency(argument: bytes) -> int:
-    """Parse the value of RESTORE's FREQ option, an LFU counter from 0 to 255."""
-    counter = int64(argument)
-    if not 0 <= counter <= 255:
-        raise CommandError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")
-    return counter
-
-
-RESTORE_OPTIONS = Options(
-    Option(b"REPLACE"),
-    Option(b"ABSTTL"),
-    Option(b"IDLETIME", idle_time, (b"FREQ",)),
-    Option(b"FREQ", frequency, (b"IDLETIME",)),
-)
-
-
 @command(
     "RESTORE",
     arity=-4,
@@ -207,67 +173,26 @@ RESTORE_OPTIONS = Options(
     acl=("keyspace", "dangerous"),
     group="server",
 )
-def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def restore_() -> None:
     """Create a key from a DUMP payload. O(N) for N bytes.
 
     The payload is always fully validated, whoever sent it, because the data structures trust their
     contents and a crafted payload would corrupt them.
     """
-    key, payload = args[1], args[3]
-    is_imported = ctx.own_slots is not None and ctx.own_slots[key_slot(key)] == TAKES
-    if is_imported and ctx.effects.replicates and args[0].upper() == b"RESTORE-ASKING":
-        # Replicas see both shards as one server, so the source's DEL would delete the restored key.
-        raise CommandError(NOT_REPLICABLE)
-    options = RESTORE_OPTIONS.parse(args, 4)
-    replace = b"REPLACE" in options
-    if not replace and ctx.exists(key, write=True):
-        raise CommandError(BUSY_KEY)
-    expire_ms = int64(args[2])
-    if expire_ms < 0:
-        raise CommandError(b"ERR Invalid TTL value, must be >= 0")
-    # A logged payload must load again, whatever the setting is by then.
-    relaxed = ctx.replaying or ctx.settings.rdb_version_check == b"relaxed"
-    if not (
-        is_intact(payload, ctx.replaying, relaxed=relaxed) or ctx.settings.skip_checksum_validation
-    ):
-        raise CommandError(BAD_FOOTER + NEWER_VERSION * is_intact(payload, relaxed=True))
-    value = restore(ctx, key, payload)
-    if value is None:
-        is_newer = int.from_bytes(payload[-10:-8], "little") > VERSION_72
-        if is_newer and (reason := payload_refusal(key, payload)):
-            raise CommandError(b"ERR Bad data format. " + reason.encode())
-        structure = STRUCTURES.get(payload[0] if payload else -1, "Value")
-        logger.warning("RESTORE refused a payload: %s integrity check failed", structure)
-        raise CommandError(b"ERR Bad data format")
-
-    if expire_ms and b"ABSTTL" not in options:
-        expire_ms += ctx.now_ms
-        if expire_ms >= 1 << 63:
-            raise CommandError(b"ERR invalid expire time in 'restore' command")
-    if expire_ms and ctx.has_passed(expire_ms):
-        if replace and ctx.clear(key):
-            propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_server_del)
-            ctx.changed(key, b"del")
-        reply.ok()
-        return
-    if has_flag := is_blessed(payload):
-        _require_unevictable(ctx, has_ttl=bool(expire_ms))
-    if replace:
-        ctx.clear(key)  # so that the key counts as a new one, as in Redis
-    value.put(expire_ms or -1, options.get(b"IDLETIME", -1), options.get(b"FREQ", -1))
-    if has_flag or (ctx.effects.replicates and ctx.type(key, counted=False) == T_DIGEST):
-        # Serialize it again: without the flag, and not in our AOF's own format for t-digests, which
-        # Redis cannot read.
-        ctx.propagate(as_restore(ctx, key))
-    elif expire_ms and b"ABSTTL" not in options:
-        ctx.propagate([args[0], key, b"%d" % expire_ms, *args[3:], b"ABSTTL"])
-    else:
-        ctx.propagate_raw()
-    ctx.changed(key, b"restore")
-    reply.ok()
 
 
-def _require_unevictable(ctx: Context, *, has_ttl: bool) -> None:
+def bad_payload(key: bytes, payload: bytes) -> CommandError:
+    """Return the error for a payload that cannot be decoded. Log it if it seems corrupt."""
+    is_newer = int.from_bytes(payload[-10:-8], "little") > VERSION_72
+    if is_newer and (reason := payload_refusal(key, payload)):
+        return CommandError(b"ERR Bad data format. " + reason.encode())
+    structure = STRUCTURES.get(payload[0] if payload else -1, "Value")
+    logger.warning("RESTORE refused a payload: %s integrity check failed", structure)
+    return CommandError(b"ERR Bad data format")
+
+
+def require_unevictable(ctx: Context, *, has_ttl: bool) -> None:
     """Raise CommandError if the policy could evict a key that BLESS has protected."""
     settings = ctx.settings
     values: ConfigValues = {

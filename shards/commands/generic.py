@@ -8,15 +8,7 @@ from typing import TYPE_CHECKING
 
 from protocol.client.requests import decode
 from protocol.commands import F, Keys, Place, Request, Response, command
-from protocol.errors import (
-    NOT_IN_CLUSTER,
-    SAME_OBJECT,
-    SYNTAX,
-    CommandError,
-    unknown_subcommand,
-    wrong_count,
-)
-from protocol.glob import matching
+from protocol.errors import NOT_IN_CLUSTER, SAME_OBJECT, SYNTAX, CommandError, unknown_subcommand
 from protocol.introspection.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.replies import elements
@@ -199,29 +191,9 @@ def copy() -> None:
     keys=Keys(1, flags="RW access update"),
     cross=Stepwise(),
 )
-def move(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def move() -> None:
     """Move a key to another database. If it exists there, this needs REPLACE. O(1)."""
-    replaces = len(args) > 3
-    if replaces and [*map(word, args[3:])] != [b"REPLACE"]:
-        raise wrong_count(b"move")
-    if ctx.cluster:
-        raise CommandError(NOT_IN_CLUSTER % b"MOVE")
-    key, database = args[1], database_number(args[2], ctx.databases)
-    if database == ctx.database:
-        raise CommandError(SAME_OBJECT)
-    if not ctx.exists(key, write=True):
-        reply.integer(0)
-        return
-    if ctx.exists(key, database=database, write=True):
-        if not replaces:
-            reply.integer(0)
-            return
-        ctx.propagate([b"DEL", key], database)  # Redis has no REPLACE
-    ctx.move(key, database)
-    ctx.propagate(args[:3])
-    ctx.changed(key, b"move_from")
-    ctx.notify(key, b"move_to", database)
-    reply.integer(1)
 
 
 # Expiry
@@ -366,10 +338,9 @@ def scan_page() -> None:
     tips=("request_policy:all_shards", "nondeterministic_output_order"),
     acl=("keyspace", "dangerous"),
 )
-def keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def keys() -> None:
     """Return all keys that match a pattern. O(N) for N keys in the database."""
-    matched = matching(args[1], ctx.keyspace.keys(ctx.database))
-    reply.bulks([key for key in matched if not has_expired(ctx, key)])
 
 
 def has_expired(ctx: Context, key: bytes) -> bool:
@@ -432,9 +403,9 @@ def key_counts() -> None:
     acl=("keyspace",),
     group="server",
 )
-def dbsize(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def dbsize() -> None:
     """Return how many keys the database has. O(1)."""
-    reply.integer(ctx.keyspace.size(ctx.database))
 
 
 def is_lazy_flush(ctx: Context, args: list[bytes]) -> bool:

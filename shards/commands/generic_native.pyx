@@ -1,6 +1,7 @@
 """Native handlers of the commands that generic.py declares."""
 
-from shards.commands.generic import copy_options, references
+from protocol.errors import NOT_IN_CLUSTER, SAME_OBJECT, CommandError, wrong_count
+from shards.commands.generic import copy_options, database_number, references
 from shards.commands.propagation import propagate_copy
 from shards.keyspace.keyspace import ENCODING_NAMES
 
@@ -17,16 +18,17 @@ from shards.commands.common_native cimport is_word
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
-from shards.lane.effects cimport log_raw
+from shards.lane.effects cimport log_argument, log_command, log_raw
 from shards.lane.events cimport (
-    EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST, EVENT_RENAME_FROM, EVENT_RENAME_TO,
+    EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_MOVE_FROM, EVENT_MOVE_TO, EVENT_PERSIST,
+    EVENT_RENAME_FROM, EVENT_RENAME_TO,
 )
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs, shard_notify,
 )
 from shards.keyspace.entry cimport ENCODING_INT, entry_plain_encoding, entry_pointer, stored_integer
-from shards.keyspace.store cimport store_copy, store_has_passed, store_look, store_rename
+from shards.keyspace.store cimport Database, store_copy, store_has_passed, store_look, store_rename
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_delete, store_read,
     store_set_expire, store_write,
@@ -275,6 +277,36 @@ cdef int copy(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -
     return reply_count(out, 1)
 
 
+cdef int move(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    cdef bint replaces = argv.argc > 3
+    cdef Key target = argv.key
+    cdef uint32_t i
+    if replaces and not (argv.argc == 4 and is_word(&argv.args[3], b"replace", 7)):
+        raise wrong_count(b"move")
+    if ctx.cluster:
+        raise CommandError(NOT_IN_CLUSTER % b"MOVE")
+    cdef uint32_t database = database_number(arg_bytes(&argv.args[2]), ctx.databases)
+    if database == shard.database:
+        raise CommandError(SAME_OBJECT)
+    target.database = shard.store.physical[database]
+    if store_write(shard.store, &argv.key) == NULL:
+        return reply_count(out, 0)
+    if store_write(shard.store, &target) != NULL:
+        if not replaces:
+            return reply_count(out, 0)
+        log_command(shard.store, database, 2)   # Redis has no REPLACE
+        log_argument(shard.store, b"DEL", 3)
+        shard_log_arg(shard, &argv.args[1])
+    store_rename(shard.store, &argv.key, &target)
+    if shard_logs(shard):
+        log_command(shard.store, shard.database, 3)
+        for i in range(3):
+            shard_log_arg(shard, &argv.args[i])
+    shard_changed(shard, &argv.key, EVENT_MOVE_FROM, 1)
+    shard_notify(shard, &target, EVENT_MOVE_TO)
+    return reply_count(out, 1)
+
+
 cdef int rename_key(Context ctx, Shard *shard, const Argv *argv, Buffer *out,
                     bint overwrites) except -1:
     cdef const Arg *name = &argv.args[2]
@@ -310,6 +342,11 @@ cdef int renamenx(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
     return rename_key(ctx, shard, argv, out, False)
 
 
+cdef int dbsize(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef const Database *database = shard.store.databases[shard.store.physical[shard.database]]
+    return reply_count(out, <int64_t>database.size if database != NULL else 0)
+
+
 def register(NativeLane lane):
     """Add this family's native handlers to a shard's lane."""
     lane.add("DEL", del_)
@@ -329,5 +366,7 @@ def register(NativeLane lane):
     lane.add("PEXPIRETIME", pexpiretime)
     lane.add("PERSIST", persist)
     add_with_context(lane, "COPY", copy)
+    add_with_context(lane, "MOVE", move)
     add_with_context(lane, "RENAME", rename)
     add_with_context(lane, "RENAMENX", renamenx)
+    lane.add("DBSIZE", dbsize)

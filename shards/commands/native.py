@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from shards.commands import (
     bitmap_native,
+    dump_native,
     generic_native,
     geo_native,
     hash_expiry_native,
@@ -16,8 +17,12 @@ from shards.commands import (
     pubsub_native,
     reducing_native,
     scan_native,
+    server_native,
     set_counts_native,
     set_native,
+    stream_claiming_native,
+    stream_groups_native,
+    stream_info_native,
     stream_native,
     stream_reading_native,
     stream_release_native,
@@ -30,6 +35,7 @@ from shards.lane.handler import NativeLane
 
 LANES = (
     bitmap_native,
+    dump_native,
     generic_native,
     geo_native,
     hash_expiry_native,
@@ -42,8 +48,12 @@ LANES = (
     pubsub_native,
     reducing_native,
     scan_native,
+    server_native,
     set_counts_native,
     set_native,
+    stream_claiming_native,
+    stream_groups_native,
+    stream_info_native,
     stream_native,
     stream_reading_native,
     stream_release_native,

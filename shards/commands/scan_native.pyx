@@ -1,4 +1,4 @@
-"""Native handlers of SCAN, HSCAN, SSCAN and ZSCAN.
+"""Native handlers of KEYS, SCAN, HSCAN, SSCAN and ZSCAN.
 
 As in Redis, a small collection is returned whole, and a missing key hides mistakes in the options.
 """
@@ -15,12 +15,14 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.glob cimport glob_match
 from protocol.numbers cimport format_double, format_int64, parse_int64
 from protocol.regrouping cimport first_pass, next_pass, pass_of, position_of, scan_cursor
-from protocol.reply cimport reply_bulk, reply_header, reply_integer
+from protocol.reply cimport insert_header, reply_bulk, reply_header, reply_integer
 from protocol.slots cimport SLOTS, key_slot
 from shards.commands.arguments_native cimport fail, fail_syntax, read_integer
 from shards.commands.common_native cimport is_word, reply_wrong_type
 from shards.commands.hash_access cimport OPENED, WRONG, Opened, open_to_read
-from shards.keyspace.entry cimport TYPE_SET, Entry, entry_key, entry_type
+from shards.keyspace.entry cimport (
+    FLAG_EXPIRES, TYPE_SET, Entry, entry_expire_ms, entry_key, entry_type,
+)
 from shards.keyspace.hidden cimport is_hidden
 from shards.keyspace.store cimport (
     REMOVED_EXPIRED, Key, Store, store_find, store_is_expired, store_look, store_read, store_remove,
@@ -44,6 +46,7 @@ from shards.views.zset cimport sorted_open
 cdef enum:
     DEFAULT_COUNT = 10
     BUCKETS_PER_ITEM = 10       # a call visits at most this many times COUNT buckets
+    LISTED_KEYS = 256           # KEYS walks about so many at a time
     HEADER_BYTES_MAX = 64
     DOUBLE_BYTES_MAX = 128
 
@@ -109,6 +112,10 @@ cdef bint begin(const Arg *cursor, Scan *scan, Buffer *out) noexcept nogil:
     return False
 
 
+cdef inline void set_pattern(Scan *scan, const Arg *pattern) noexcept nogil:
+    scan.pattern = NULL if pattern.length == 1 and pattern.data[0] == c"*" else pattern
+
+
 cdef bint read_options(const Argv *argv, Scan *scan, Step step) noexcept nogil:
     """`step` is NULL for SCAN."""
     cdef bint has_key = step != NULL
@@ -125,9 +132,7 @@ cdef bint read_options(const Argv *argv, Scan *scan, Step step) noexcept nogil:
             fail(scan.out, b"ERR NOVALUES option can only be used in HSCAN")
             return False
         if at < argv.argc and is_word(word, b"match", 5):
-            scan.pattern = word + 1
-            if scan.pattern.length == 1 and scan.pattern.data[0] == c"*":
-                scan.pattern = NULL
+            set_pattern(scan, word + 1)
         elif at < argv.argc and not has_key and is_word(word, b"type", 4):
             scan.type = word + 1
         elif at == argv.argc or not is_word(word, b"count", 5):
@@ -399,8 +404,34 @@ cdef int scan_partial(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return scan_keys(shard, argv, out, True)
 
 
+cdef int list_keys(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    """KEYS in one piece. For a large database, see shards/execution/batch/key_listing.pyx."""
+    cdef Store *store = shard.store
+    cdef EntryList *found = &store.scratch
+    cdef size_t n, start = out.used
+    cdef const char *name
+    cdef Entry *entry
+    cdef Scan scan
+    memset(&scan, 0, sizeof(Scan))
+    scan.out = out
+    set_pattern(&scan, &argv.args[1])
+    while True:
+        found.count = 0
+        scan.cursor = store_walk(store, store.physical[shard.database], False, scan.cursor,
+                                 LISTED_KEYS, 0, SLOTS - 1, found)
+        for entry in found.entries[:found.count]:
+            if not entry.key_flags & FLAG_EXPIRES or entry_expire_ms(entry) >= store.now_ms:
+                name = entry_key(entry, &n)
+                visit(&scan, name, n)
+        if scan.cursor == 0:
+            break
+    insert_header(out, start, scan.written)
+    return NATIVE_DONE
+
+
 def register(NativeLane lane):
     """Add these native handlers to a shard's lane."""
+    lane.add("KEYS", list_keys)
     lane.add("SCAN", scan_all)
     lane.add("SHARDIS.SCAN", scan_partial)
     lane.add("HSCAN", hscan)

@@ -9,18 +9,19 @@ from typing import TYPE_CHECKING
 from zlib import crc32
 
 from protocol.commands import F, Keys, Place, command
-from protocol.errors import NO_SUCH_KEY, SYNTAX, CommandError, bad_subcommand, unknown_subcommand
+from protocol.errors import NO_SUCH_KEY, CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
 from protocol.introspection.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.strategies import InPlace
-from shards.arguments.options import INT32_MAX, Option, Options, int64, word
+from shards.arguments.options import word
 from shards.commands.generic import references
 from shards.inspect.digest import of_value
 from shards.inspect.hashtables import NOTHING, text
 from shards.inspect.layout import dict_figures, listpack_lines, quicklist_figures, quicklist_lines
 from shards.inspect.samples import write_sample
 from shards.inspect.unseen import unseen
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -289,17 +290,6 @@ def memory_help(ctx: Context, args: list[bytes], reply: Reply) -> None:
     help_reply(reply, b"MEMORY", MEMORY_HELP)
 
 
-def samples(argument: bytes) -> int:
-    """Parse the count after SAMPLES. Return INT32_MAX for 0, which means all items."""
-    count = int64(argument)
-    if count < 0:
-        raise CommandError(SYNTAX)
-    return count or INT32_MAX
-
-
-USAGE_OPTIONS = Options(Option(b"SAMPLES", samples))
-
-
 @command(
     "MEMORY|USAGE",
     arity=-3,
@@ -307,14 +297,9 @@ USAGE_OPTIONS = Options(Option(b"SAMPLES", samples))
     keys=Keys(2, flags="RO"),
     cross=InPlace(),
 )
-def memory_usage(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def memory_usage() -> None:
     """Return how many bytes a key and its value take. O(1)
 
     SAMPLES is validated but has no effect, because the keyspace knows the size of every value.
     """
-    USAGE_OPTIONS.parse(args, 3)
-    usage = ctx.keyspace.memory_usage(ctx.database, args[2])
-    if usage is None:
-        reply.null()
-    else:
-        reply.integer(usage)

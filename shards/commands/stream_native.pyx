@@ -1,8 +1,7 @@
 """Native handlers of the commands that add, trim and delete stream entries, or set a last ID."""
 
-from protocol.errors import SYNTAX, CommandError, bad_subcommand, wrong_count
+from protocol.errors import SYNTAX, CommandError, wrong_count
 from shards.arguments.options import word
-from shards.commands.stream import NO_KEY_FOR_GROUP, group_options, unknown_group
 from shards.commands.stream_producers import Producers, content_token
 from shards.commands.stream_references import References
 from shards.views.stream import BAD_ID
@@ -24,7 +23,7 @@ from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
 from shards.lane.effects cimport log_argument, log_command, log_raw
 from shards.lane.events cimport (
-    EVENT_GROUP_STATE, EVENT_XADD, EVENT_XDEL, EVENT_XGROUP_SETID, EVENT_XSETID, EVENT_XTRIM,
+    EVENT_GROUP_STATE, EVENT_XADD, EVENT_XDEL, EVENT_XSETID, EVENT_XTRIM,
 )
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log, shard_log_arg,
@@ -36,11 +35,11 @@ from shards.types.idtree cimport Id, id_compare
 from shards.types.listpack cimport Element
 from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
-    READ_UNKNOWN, TRIM_ID, TRIM_LENGTH, TRIM_NONE, Group, NamePlace, Stream, Trim, before_group,
-    id_increment, names_next, pending_find, stream_acknowledge, stream_append, stream_delete,
-    stream_edge, stream_fits, stream_new, stream_top, stream_trim,
+    TRIM_ID, TRIM_LENGTH, TRIM_NONE, Group, NamePlace, Stream, Trim, id_increment, names_next,
+    pending_find, stream_acknowledge, stream_append, stream_delete, stream_edge, stream_fits,
+    stream_new, stream_top, stream_trim,
 )
-from shards.views.stream cimport parse_id, reply_id, require_bound, require_id, view_of
+from shards.views.stream cimport parse_id, reply_id, require_id, view_of
 
 ZERO_ID = b"ERR The ID specified in XADD must be greater than 0-0"
 LOW_ID = b"ERR The ID specified in XADD is equal or smaller than the target stream top item"
@@ -545,37 +544,11 @@ cdef int xsetid(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except
     return NATIVE_DONE
 
 
-cdef int xgroup_setid(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
-    cdef const Arg *text = &argv.args[4]
-    cdef int64_t read = READ_UNKNOWN
-    if argv.argc > 5:
-        _, read = group_options(arg_list(argv, 0), creating=False)
-    cdef Stream *stream = open_stream(shard, &argv.key, True)
-    if stream == NULL:
-        raise CommandError(NO_KEY_FOR_GROUP)
-    cdef Group *group = find_group(stream, &argv.args[3])
-    if group == NULL:
-        raise unknown_group(arg_list(argv, 0))
-    if argv.argc != 5 and argv.argc != 7:
-        raise bad_subcommand(arg_list(argv, 0))
-    cdef Id id = stream.last_id
-    if text.length and text.data[0] == c"(":    # which only a bound may have
-        raise CommandError(BAD_ID)
-    if not is_sign(text, c"$"):
-        require_bound(text.data, text.length, True, &id)
-    before_group(store_pool(shard.store, argv.key.database), stream, group)
-    group.last_id, group.entries_read = id, read
-    shard_changed(shard, &argv.key, EVENT_XGROUP_SETID, 1)
-    buffer_append(out, b"+OK\r\n", 5)
-    return NATIVE_DONE
-
-
 def register(NativeLane lane):
     """Add these native handlers to a shard's lane."""
     add_with_context(lane, "XADD", xadd)
     add_with_context(lane, "XTRIM", xtrim)
     add_with_context(lane, "XSETID", xsetid)
-    add_with_context(lane, "XGROUP|SETID", xgroup_setid)
     add_with_context(lane, "XDEL", xdel)
     add_with_context(lane, "XDELEX", xdelex)
     add_with_context(lane, "XACKDEL", xackdel)

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
 
-from protocol.version import REPORTED, version_number
 from shards.types.producers import COUNTER_BASE, GROUP
 from shards.views.stream_search import lowest_suffix, names_from, sample_names
 
@@ -132,13 +131,7 @@ class Producers:
         return True
 
     def describe(self) -> dict[bytes, int]:
-        """Return the IDMP fields of XINFO STREAM. O(n)
-
-        Clients for older versions may reject unknown fields, so below 8.6 a stream has them only
-        once it has used IDMP.
-        """
-        if not self.exists and version_number(REPORTED.text) < version_number("8.6.0"):
-            return {}
+        """Return the IDMP fields of XINFO STREAM. O(n)"""
         live = [name for name in self._names(RECORD) if not self._has_expired(name)]
         added, duplicates = self._counters()
         return {

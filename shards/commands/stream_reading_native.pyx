@@ -17,17 +17,18 @@ from shards.arguments.read_limits cimport is_within
 from shards.commands.arguments_native cimport integer_from
 from shards.commands.common_native cimport NEVER_WAITS, is_word, wait_for
 from shards.commands.stream_access cimport (
-    find_group, is_highest, is_sign, log_id, open_stream,
+    find_group, is_highest, is_sign, log_claim, log_consumer, log_position, open_stream,
+    see_consumer,
 )
 from shards.keyspace.entry cimport TYPE_STREAM, Entry, entry_pointer, entry_type
 from shards.keyspace.store cimport Key, store_changing, store_pool
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
-from shards.lane.effects cimport log_argument, log_nothing
+from shards.lane.effects cimport log_nothing
 from shards.lane.events cimport EVENT_GROUP_STATE, EVENT_XGROUP_CREATECONSUMER
 from shards.lane.handler cimport (
     NATIVE_BLOCKS, NATIVE_DONE, WANTS_STREAM, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
-    shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
+    shard_logs, shard_notify,
 )
 from shards.lane.wall_clock cimport wall_ms
 from shards.memory.allocation cimport Pool
@@ -36,9 +37,9 @@ from shards.types.idtree cimport (
     idtree_count, idtree_seek, idtree_seek_first, idtree_seek_last,
 )
 from shards.types.stream cimport (
-    Consumer, Group, NamePlace, Pending, Stream, StreamCursor, before_consumer, before_group,
-    before_pending, group_advance, group_consumer, id_increment, names_next, stream_acknowledge,
-    stream_add_consumer, stream_assign, stream_next, stream_seek, stream_top,
+    Consumer, Group, NamePlace, Pending, Stream, StreamCursor, before_group, before_pending,
+    group_advance, group_consumer, id_increment, names_next, stream_acknowledge, stream_assign,
+    stream_next, stream_seek, stream_top,
 )
 from shards.views.stream cimport (
     reply_entries, reply_entry, reply_id, require_bound, require_id, view_of,
@@ -261,33 +262,23 @@ cdef bint serve_reader(Shard *shard, Reading *reading, const Source *source,
     return True
 
 
-cdef void log_group(Shard *shard, const Source *source) noexcept nogil:
-    log_argument(shard.store, source.key.data, source.key.length)
-    log_argument(shard.store, source.group.named.name, source.group.named.length)
-
-
-cdef void see_consumer(Shard *shard, const Reading *reading, Source *source,
-                       bint claims) noexcept nogil:
+cdef void open_consumer(Shard *shard, const Reading *reading, Source *source,
+                        bint claims) noexcept nogil:
     """Find or create the consumer. Its creation is logged, unless a logged claim implies it."""
     cdef const Arg *name = reading.group + 1
-    source.consumer = group_consumer(source.group, name.data, name.length)
+    cdef bint is_new
     if reading.is_preview:
+        source.consumer = group_consumer(source.group, name.data, name.length)
         return
     store_changing(shard.store, &source.key)
     log_nothing(shard.store)
     source.pool = store_pool(shard.store, source.key.database)
-    if source.consumer == NULL:
-        source.consumer = stream_add_consumer(
-            source.pool, source.stream, source.group, name.data, name.length,
-            wall_ms(shard.store))
+    source.consumer = see_consumer(
+        source.pool, source.stream, source.group, name, wall_ms(shard.store), &is_new)
+    if is_new:
         shard_changed(shard, &source.key, EVENT_XGROUP_CREATECONSUMER, 1)
         if not claims and shard_logs(shard):
-            shard_log(shard, 5, b"XGROUP", 6)
-            log_argument(shard.store, b"CREATECONSUMER", 14)
-            log_group(shard, source)
-            shard_log_arg(shard, name)
-    before_consumer(source.pool, source.stream, source.group, source.consumer)
-    source.consumer.seen_ms = wall_ms(shard.store)
+            log_consumer(shard, &source.key, source.group, source.consumer)
 
 
 cdef void claim(Shard *shard, Source *source, Id id, int64_t deliveries) noexcept nogil:
@@ -297,19 +288,7 @@ cdef void claim(Shard *shard, Source *source, Id id, int64_t deliveries) noexcep
     pending.delivered_ms = consumer.active_ms = wall_ms(shard.store)
     pending.deliveries = <uint64_t>deliveries
     if shard_logs(shard):
-        shard_log(shard, 14, b"XCLAIM", 6)
-        log_group(shard, source)
-        log_argument(shard.store, consumer.named.name, consumer.named.length)
-        log_argument(shard.store, b"0", 1)
-        log_id(shard, id)
-        log_argument(shard.store, b"TIME", 4)
-        shard_log_number(shard, pending.delivered_ms)
-        log_argument(shard.store, b"RETRYCOUNT", 10)
-        shard_log_number(shard, deliveries)
-        log_argument(shard.store, b"FORCE", 5)
-        log_argument(shard.store, b"JUSTID", 6)
-        log_argument(shard.store, b"LASTID", 6)
-        log_id(shard, source.group.last_id)
+        log_claim(shard, &source.key, source.group, id, pending)
 
 
 cdef void reply_claimed(Buffer *out, const StreamCursor *entry, int64_t idle_ms,
@@ -366,12 +345,7 @@ cdef uint64_t deliver_new(Shard *shard, Reading *reading, Source *source, uint64
     if reading.is_preview:
         return sent
     if shard_logs(shard) and (reading.no_ack or REPORTED.has_74):   # XCLAIM lacks entries-read
-        shard_log(shard, 7, b"XGROUP", 6)
-        log_argument(shard.store, b"SETID", 5)
-        log_group(shard, source)
-        log_id(shard, source.group.last_id)
-        log_argument(shard.store, b"ENTRIESREAD", 11)
-        shard_log_number(shard, source.group.entries_read)
+        log_position(shard, &source.key, source.group)
     shard_changed(shard, &source.key, EVENT_GROUP_STATE, 1)
     return sent
 
@@ -430,8 +404,8 @@ cdef bint serve_group(Context ctx, Shard *shard, Reading *reading, Source *sourc
     cdef bint is_served = is_history or has_new or bool(idle)
     if is_served:
         reply_key(shard, source, out)
-    see_consumer(shard, reading, source,
-                 is_served and not (is_history or reading.no_ack) and has_room(reading, out))
+    open_consumer(shard, reading, source,
+                  is_served and not (is_history or reading.no_ack) and has_room(reading, out))
     if not is_served:
         return False
     cdef size_t start = out.used

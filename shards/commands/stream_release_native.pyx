@@ -5,7 +5,7 @@ an empty name.
 """
 
 from protocol.errors import CommandError, quoted
-from shards.commands.stream import NO_OWNER, log_claim, no_group, released_ms, shown
+from shards.commands.stream import no_group, released_ms, shown
 
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
@@ -13,7 +13,7 @@ from protocol.buffer cimport Buffer
 from protocol.reply cimport reply_integer
 from shards.commands.arguments_native cimport integer_from
 from shards.commands.common_native cimport is_word
-from shards.commands.stream_access cimport find_group, open_stream
+from shards.commands.stream_access cimport find_group, log_claim, open_stream, see_consumer
 from shards.keyspace.store cimport store_pool
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes
@@ -24,10 +24,9 @@ from shards.lane.handler cimport (
 from shards.memory.allocation cimport Pool
 from shards.types.idtree cimport Id
 from shards.types.stream cimport (
-    Consumer, Group, Pending, Stream, before_consumer, group_consumer, pending_find,
-    stream_add_consumer, stream_assign, stream_has,
+    Consumer, Group, Pending, Stream, pending_find, stream_assign, stream_has,
 )
-from shards.views.stream cimport require_id, view_of
+from shards.views.stream cimport require_id
 
 BAD_COUNT = b"ERR numids must be a positive integer"
 
@@ -94,22 +93,18 @@ cdef uint64_t deliveries_after(const Release *release, uint64_t before) noexcept
 
 
 cdef Consumer *no_owner(Pool *pool, Stream *stream, Group *group, int64_t now_ms) noexcept nogil:
-    cdef Consumer *consumer = group_consumer(group, b"", 0)
-    if consumer == NULL:
-        consumer = stream_add_consumer(pool, stream, group, b"", 0, now_ms)
-    before_consumer(pool, stream, group, consumer)
-    consumer.seen_ms = consumer.active_ms = now_ms
+    cdef Arg name = Arg(b"", 0)
+    cdef bint is_new
+    cdef Consumer *consumer = see_consumer(pool, stream, group, &name, now_ms, &is_new)
+    consumer.active_ms = now_ms
     return consumer
 
 
-cdef int log_release(Context ctx, const Argv *argv, tuple id, int64_t delivered_ms,
-                     uint64_t deliveries, bint exists) except -1:
+cdef int log_release(Context ctx, const Argv *argv, Id id, uint64_t deliveries) except -1:
+    """Log an XNACK for a deleted entry, because an XCLAIM would remove it from the PEL."""
     cdef list args = [arg_bytes(&argv.args[i]) for i in range(4)]
-    if exists:
-        view = view_of(ctx.keyspace, &argv.key)
-        log_claim(ctx, view, args[1], args[2], NO_OWNER, id, delivered_ms, deliveries)
-    else:   # the entry is deleted, so an XCLAIM would remove it from the PEL
-        ctx.propagate([*args, b"IDS", b"1", shown(id), b"RETRYCOUNT", b"%d" % deliveries])
+    text = shown((id.ms, id.sequence))
+    ctx.propagate([*args, b"IDS", b"1", text, b"RETRYCOUNT", b"%d" % deliveries])
     return 0
 
 
@@ -138,8 +133,10 @@ cdef int xnack(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except 
         pending = stream_assign(pool, stream, group, id, no_owner(pool, stream, group, ctx.now_ms))
         delivered_ms = now_released_ms if exists else 0     # else it is logged as an XNACK
         pending.delivered_ms, pending.deliveries = delivered_ms, deliveries
-        if shard_logs(shard):
-            log_release(ctx, argv, (id.ms, id.sequence), delivered_ms, deliveries, exists)
+        if shard_logs(shard) and exists:
+            log_claim(shard, &argv.key, group, id, pending)
+        elif shard_logs(shard):
+            log_release(ctx, argv, id, deliveries)
         released += 1
     shard_changed(shard, &argv.key, EVENT_GROUP_STATE, released)
     reply_integer(out, <int64_t>released)

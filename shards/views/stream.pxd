@@ -18,7 +18,8 @@ cdef bint parse_id(const char *text, size_t n, uint64_t missing, Id *id,
 cdef int require_id(const char *text, size_t n, Id *id) except -1
 cdef int require_bound(const char *text, size_t n, bint is_start, Id *id) except -1
 
-cdef int format_id(char *out, Id id) noexcept nogil             # how many bytes
+cdef int format_number(char *out, uint64_t value) noexcept nogil    # how many bytes
+cdef int format_id(char *out, Id id) noexcept nogil                 # likewise
 cdef void reply_id(Buffer *out, Id id) noexcept nogil
 cdef void reply_entry(Buffer *out, const StreamCursor *cursor) noexcept nogil   # its id and fields
 # The entries low..high, at most `count` of them (0: all), as an array; how many there are.

@@ -19,12 +19,6 @@ def read_id(argument: bytes) -> StreamId | None:
 def strict_id(argument: bytes) -> StreamId:
     """Parse `ms-sequence` or `ms` as a stream ID. Raises CommandError if it is invalid."""
 
-def interval_start(argument: bytes) -> StreamId:
-    """Parse the start of an ID range, and return the first ID in it. Raises CommandError.
-
-    Besides an ID, this accepts `-`, `+`, and `(` before an ID to exclude that ID.
-    """
-
 @final
 class StreamView(View):
     """A view of a stream. Methods raise KeyError for an unknown group or consumer."""
@@ -38,7 +32,7 @@ class StreamView(View):
         A read counts as a hit or a miss. With `create`, a missing key becomes an empty stream.
         """
 
-    # Stream metadata. O(1), except tree_nodes, which is O(nodes)
+    # Stream metadata. O(1)
     @property
     def length(self) -> int: ...
     @property
@@ -49,10 +43,6 @@ class StreamView(View):
     def max_deleted_id(self) -> StreamId: ...
     @property
     def entries_added(self) -> int: ...
-    @property
-    def nodes(self) -> int: ...
-    @property
-    def tree_nodes(self) -> int: ...
     def set_ids(
         self,
         last_id: StreamId,
@@ -80,9 +70,7 @@ class StreamView(View):
         """
 
     # Groups. O(log n), except for listings. An unknown entries_read is -1 or None.
-    # `group_count` and `groups` leave out the reserved group of shards/types/producers.
-    @property
-    def group_count(self) -> int: ...
+    # `groups` leaves out the reserved group of shards/types/producers.
     def has_group(self, name: bytes) -> bool: ...
     def group_position(self, name: bytes) -> tuple[StreamId, int]: ...  # last_id, entries_read
     def groups(self) -> list[tuple[bytes, int, int, StreamId, int | None, int | None]]:
@@ -90,12 +78,6 @@ class StreamView(View):
 
     def add_group(self, name: bytes, last_id: StreamId, entries_read: int = -1) -> bool: ...
     def set_group(self, name: bytes, last_id: StreamId, entries_read: int) -> None: ...
-    def advance_group(self, name: bytes, id: StreamId) -> bool:
-        """Mark the entry `id` as read by the group `name`, and return True.
-
-        Return False, and change nothing, unless it is the group's next entry.
-        """
-
     def remove_group(self, name: bytes) -> bool: ...
 
     # Consumers
@@ -126,7 +108,6 @@ class StreamView(View):
         """
 
     def pending_at(self, group: bytes, id: StreamId) -> tuple[bytes, int, int] | None: ...
-    def next_pending(self, group: bytes, id: StreamId) -> StreamId | None: ...  # at or after `id`
     def acknowledge(self, group: bytes, ids: list[StreamId]) -> int: ...
     def claim(
         self,

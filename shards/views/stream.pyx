@@ -30,14 +30,14 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.memory.allocation cimport Pool
 from shards.types.idtree cimport (
-    SEEK_GREATER_OR_EQUAL, Id, IdCursor, IdEntry, IdTree, IdNode, id_compare, idcursor_entry,
-    idcursor_next, idnode_entries, idtree_count, idtree_seek,
+    SEEK_GREATER_OR_EQUAL, Id, IdCursor, IdEntry, IdTree, id_compare, idcursor_entry,
+    idcursor_next, idtree_count, idtree_seek,
 )
 from shards.types.listpack cimport listpack_skip, listpack_text
 from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
     ENTRY_SAME_FIELDS, READ_UNKNOWN, Consumer, Group, NamePlace, Pending, Stream, StreamCursor,
-    before_consumer, before_group, group_advance, group_consumer, group_lag, id_decrement,
+    before_consumer, before_group, group_consumer, group_lag, id_decrement,
     id_increment, names_next, pending_find, stream_acknowledge, stream_add_consumer,
     stream_add_group, stream_assign, stream_check, stream_delete, stream_group, stream_has,
     stream_new, stream_next, stream_remove_consumer, stream_remove_group, stream_seek, stream_top,
@@ -124,12 +124,6 @@ def strict_id(bytes argument not None):
     return pair(id)
 
 
-def interval_start(bytes argument not None):
-    cdef Id id
-    require_bound(argument, len(argument), True, &id)
-    return pair(id)
-
-
 # Replies
 
 cdef int format_number(char *out, uint64_t value) noexcept nogil:
@@ -205,16 +199,6 @@ cdef inline bytes name_of(const Consumer *consumer):
     return PyBytes_FromStringAndSize(consumer.named.name, <Py_ssize_t>consumer.named.length)
 
 
-cdef uint64_t tree_nodes(const IdNode *node, int height) noexcept nogil:
-    cdef uint64_t count = 1
-    cdef uint32_t i
-    if height == 0:
-        return 1
-    for i in range(node.count):
-        count += tree_nodes(<const IdNode *>idnode_entries(node)[i].value, height - 1)
-    return count
-
-
 cdef StreamView view_of(Keyspace keyspace, const Key *key):
     cdef StreamView view = StreamView.__new__(StreamView)
     view.keyspace = keyspace
@@ -288,15 +272,6 @@ cdef class StreamView:
     def entries_added(self):
         return self.stream().entries_added
 
-    @property
-    def nodes(self):
-        return idtree_count(&self.stream().nodes)
-
-    @property
-    def tree_nodes(self):
-        cdef Stream *stream = self.stream()
-        return tree_nodes(stream.nodes.root, stream.nodes.height) if stream.nodes.root else 0
-
     def set_ids(self, last_id, entries_added=None, max_deleted_id=None):
         cdef Stream *stream = self.changing()
         stream.last_id = native_id(last_id)
@@ -360,10 +335,6 @@ cdef class StreamView:
 
     # Groups
 
-    @property
-    def group_count(self):
-        return self.stream().groups.count - (producers_find(self.stream()) != NULL)
-
     def has_group(self, bytes name not None):
         return stream_group(self.stream(), PyBytes_AS_STRING(name),
                             PyBytes_GET_SIZE(name)) != NULL
@@ -405,19 +376,6 @@ cdef class StreamView:
         before_group(self.pool(), self.stream(), group)
         group.last_id = native_id(last_id)
         group.entries_read = entries_read
-
-    def advance_group(self, bytes name not None, id):
-        cdef Group *group = self.group(self.changing(), name)
-        cdef StreamCursor cursor
-        cdef Id low = group.last_id, high = native_id(id)
-        if not id_increment(&low):
-            return False
-        stream_seek(self.stream(), low, high, False, &cursor)
-        if not stream_next(&cursor) or id_compare(cursor.id, high) != 0:
-            return False
-        before_group(self.pool(), self.stream(), group)
-        group_advance(self.stream(), group, high)
-        return True
 
     def remove_group(self, bytes name not None):
         cdef Stream *stream = self.changing()
@@ -503,13 +461,6 @@ cdef class StreamView:
         if pending == NULL:
             return None
         return name_of(pending.consumer), pending.delivered_ms, pending.deliveries
-
-    def next_pending(self, bytes group not None, id):
-        cdef IdCursor cursor
-        if not idtree_seek(&self.group(self.stream(), group).pending, native_id(id),
-                           SEEK_GREATER_OR_EQUAL, &cursor):
-            return None
-        return pair(idcursor_entry(&cursor).id)
 
     def acknowledge(self, bytes group not None, list ids not None):
         cdef Stream *stream = self.changing()

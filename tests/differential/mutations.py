@@ -27,6 +27,8 @@ POOLS = {
     "o": ["SUM", "min", "MAX"],
     "p": ["*", "x*", "?", "[1-5]", ""],
     "u": ["u8", "i5", "i64", "u63"],
+    "g": ["one", "two"],
+    "d": [*(f"{n}-1" for n in range(1, 7)), "0", "3"],
 }
 ODD = ["", "x", "-1", "0", "01", "1.5", "nan", "x\r\n", "+", "-9223372036854775808", "1e5000"]
 
@@ -70,6 +72,19 @@ FAMILIES = {
         ZINTER 2 k k WEIGHTS s s AGGREGATE o WITHSCORES ; ZINTERSTORE k 2 k k AGGREGATE o
         ZDIFF 3 k k k WITHSCORES ; ZDIFFSTORE k 2 k k ; ZINTERCARD 2 k k LIMIT n
         GEOADD k c n n i ; GEOADD k s 100 i ; GEODIST k i i km
+    """,
+    "groups": """
+        XADD k d f t ; XADD k 7-* f t ; XDEL k d ; XGROUP CREATE k g d MKSTREAM ENTRIESREAD n
+        XGROUP CREATE k g $ ; XGROUP SETID k g d ENTRIESREAD n ; XGROUP DESTROY k g ; DEL k
+        XGROUP CREATECONSUMER k g g ; XGROUP DELCONSUMER k g g ; XGROUP CREATE k g 0 MKSTREAM
+        XCLAIM k g g 0 d d FORCE JUSTID ; XCLAIM k g g 0 d d FORCE RETRYCOUNT n TIME i LASTID d
+        XAUTOCLAIM k g g 0 d COUNT n ; XAUTOCLAIM k g g 0 - JUSTID ; XPENDING k g
+    """,
+    "databases": """
+        SET k t ; SET k t PXAT a ; RPUSH k t ; MOVE k 1 ; MOVE k 0 ; MOVE k n ; DBSIZE ; KEYS k
+        MEMORY USAGE none SAMPLES n ; MEMORY USAGE none SAMPLES i SAMPLES n
+        RESTORE k i t REPLACE ABSTTL IDLETIME n ; RESTORE k n t FREQ n
+        RESTORE k 0 t FREQ i IDLETIME i
     """,
 }
 

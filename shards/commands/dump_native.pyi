@@ -1,0 +1,3 @@
+from shards.lane.handler import NativeLane
+
+def register(lane: NativeLane) -> None: ...
