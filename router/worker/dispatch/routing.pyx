@@ -35,6 +35,7 @@ cdef enum:
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
 cdef uint32_t FLAG_READONLY = F.READONLY
+cdef uint32_t FLAG_FAST = F.FAST
 cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAGS_MESSAGE = F.PUBSUB | F.MAY_REPLICATE
@@ -107,9 +108,8 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
         first = indexes[0]
     elif session.pinned >= 0:
         return session.pinned
-    elif spec.place == PLACE_FANOUT and (
-            worker.shard_count > 1 or may_await_index(worker, spec)
-            or takes_long(worker, session, spec, raw)):
+    elif spec.place == PLACE_FANOUT and (worker.shard_count > 1 or not spec.flags & FLAG_FAST and (
+            may_await_index(worker, spec) or takes_long(worker, session, spec, raw))):
         return SEVERAL_SHARDS
     elif is_message(spec) and worker.shard_count > 1:
         return KEYLESS
