@@ -1374,9 +1374,10 @@ cdef inline uint32_t next_slot(const Database *database, Table **tables, const u
                                uint32_t slot) noexcept nogil:
     """The first slot from this one on that has keys and is not hidden, or SLOTS."""
     cdef uint32_t near
-    for near in range(slot, min(slot + NEAR_SLOTS, <uint32_t>SLOTS)):
-        if table_size(tables[near]) and not is_hidden(database.keys_tree, near):
-            return near
+    if tree[SLOTS - 1] >= SLOTS // NEAR_SLOTS:      # with fewer keys, the next is rarely near
+        for near in range(slot, min(slot + NEAR_SLOTS, <uint32_t>SLOTS)):
+            if table_size(tables[near]) and not is_hidden(database.keys_tree, near):
+                return near
     return fenwick_next(tree, slot)
 
 
