@@ -23,7 +23,7 @@ JOB = "for i = 1, 4000 do end return redis.call('incr', KEYS[1])"
 
 
 @contextlib.contextmanager
-def traffic(server, jobs=4):
+def traffic(server, jobs=8):
     """Read a cache, and run costly scripts on one key. Check that each ran exactly once."""
     is_over = threading.Event()
 
