@@ -175,7 +175,7 @@ def test_only_listed_members_confirm_writes_whatever_address_they_announce(fleet
 def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
     group = Group(fleet, lines=[ON] * 3, sentinel="theirs")
     a = group.primary()
-    await_reason(group, a, "is Redis's")
+    await_reason(group, a, "lacks SENTINEL LEADER-EPOCH")
     group.write("SET n 1")
     group.until(lambda: group.sentinel.ask("SENTINEL FAILOVER main") == "OK")
     group.until(lambda: group.sentinel.primary_port() != a.port)
