@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from router.config import SetError
+
 if TYPE_CHECKING:
     from protocol.settings.typed import ConfigValues
 
@@ -47,7 +49,8 @@ class Order:
     commits: Sequence[Step] = ()
     """Switch the router to the new values."""
     follow_ups: Sequence[Step | AsyncStep] = ()
-    """Bring the processes in line. One that fails restores its own directive, and ends the list."""
+    """Bring the processes in line. One that fails restores its own directive. The rest still run,
+    because their directives are committed."""
 
     def check(self, change: Change) -> None:
         """Raise SetError if a component refuses the change."""
@@ -66,6 +69,12 @@ class Order:
             staged.pop_all()
         for commit in self.commits:
             commit(change)
+        failures: list[SetError] = []
         for follow_up in self.follow_ups:
-            if (pending := follow_up(change)) is not None:
-                await pending
+            try:
+                if (pending := follow_up(change)) is not None:
+                    await pending
+            except SetError as error:
+                failures.append(error)
+        if failures:
+            raise failures[-1]

@@ -11,6 +11,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.files.ownership import DirectoryInUse
 from router.config import Config, set_failed
 from router.config.change import Change
+from router.config.kinds import Directory, ValueRefused
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.maintenance.scheduler import Resource, Scheduler
@@ -49,6 +50,14 @@ class AofSwitch:
                 "appendonly",
                 "Crash recovery still needs the AOF. Retry once all processes are up.",
             )
+
+    def require_directory(self, change: Change) -> None:
+        """Raise SetError if the new `dir` has become unusable during the wait."""
+        if "dir" in change.values:
+            try:
+                Directory().parse([change.values["dir"]], "")
+            except ValueRefused as error:
+                raise set_failed("dir", str(error)) from None
 
     def stage(self, change: Change) -> None:
         """Lock the directory that the new values will use. Raises SetError."""

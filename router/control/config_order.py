@@ -49,6 +49,7 @@ def config_set_order(parts: Components) -> Order:
             aof.wait,
         ),
         stages=(
+            Stage(aof.require_directory),
             # The other stages need a number of shards, and the maxclients that fits it.
             Stage(shards.stage),
             Stage(lambda change: fit_maxclients(change.values, config.values)),
@@ -81,8 +82,7 @@ def config_set_order(parts: Components) -> Order:
             lambda _: parts.saver.reconfigure(),
             aof.drain,
             partial(apply_worker_count, config, supervisor),
-            # These two can fail, so they follow all that must happen. The AOF comes last, because a
-            # shard cannot be added during its first rewrite.
+            # The AOF comes last, because a shard cannot be added during its first rewrite.
             shards.resize,
             aof.begin,
         ),

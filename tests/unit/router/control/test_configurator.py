@@ -273,6 +273,28 @@ def test_a_failed_resize_restores_the_shard_count_and_keeps_the_rest(router_with
     assert (router.config["shards"], router.config["port"]) == (2, 7001)
 
 
+def test_an_aof_that_is_turned_on_begins_although_the_resize_fails(router_with):
+    router = router_with("no")
+    router.failures["resize shards"] = ResizeError("no room")
+    with pytest.raises(SetError, match=r"'shards'\) - no room"):
+        router.set(f"{ALL} appendonly yes")
+    assert router.events[-2:] == ["keep slot map", "begin AOF"]
+    assert (router.config["shards"], router.config["appendonly"]) == (2, True)
+
+
+@each_switch
+def test_a_directory_that_vanishes_during_the_wait_changes_nothing(
+    router_with, tmp_path, old, new, order
+):
+    router = router_with(old)
+    before = router.config.snapshot()
+    router.parts.scheduler.wait_for.side_effect = lambda _: (tmp_path / "new").rmdir()
+    with pytest.raises(SetError, match=r"'dir'\) - No such file"):
+        router.set(f"{ALL} appendonly {new}")
+    assert not {"bind", "claim", "AOF on", "AOF off", "stay"} & {*router.events}
+    assert router.config.values == before
+
+
 @pytest.mark.parametrize("count", ["auto", "2"])
 def test_the_processes_get_a_count_for_shards_auto(router_with, count):
     router = router_with("no")
