@@ -172,9 +172,6 @@ cdef class Context:
     def copy(self, bytes source, bytes target, int target_database):
         self.keyspace.copy(self.database, source, target, target_database)
 
-    def move(self, bytes key, int target_database):
-        self.keyspace.move(self.database, key, target_database)
-
     @property
     def own_slots(self):
         return self.slots

@@ -85,9 +85,6 @@ class StreamView(View):
         """List (name, pending, seen_ms, active_ms or -1), sorted by name. O(n)."""
 
     def add_consumer(self, group: bytes, name: bytes, now_ms: int) -> bool: ...
-    def see_consumer(self, group: bytes, name: bytes, now_ms: int) -> bool:
-        """Update a consumer's seen time, creating it if needed. Return True if it is new."""
-
     def remove_consumer(self, group: bytes, name: bytes) -> int | None:
         """Delete a consumer. Return its pending count, or None if it is unknown. O(pending)."""
 
@@ -109,13 +106,3 @@ class StreamView(View):
 
     def pending_at(self, group: bytes, id: StreamId) -> tuple[bytes, int, int] | None: ...
     def acknowledge(self, group: bytes, ids: list[StreamId]) -> int: ...
-    def claim(
-        self,
-        group: bytes,
-        consumer: bytes,
-        id: StreamId,
-        delivered_ms: int,
-        deliveries: int,
-        now_ms: int,
-    ) -> None:
-        """Make an entry pending for this consumer, taking it from any other."""

@@ -37,10 +37,10 @@ from shards.types.listpack cimport listpack_skip, listpack_text
 from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
     ENTRY_SAME_FIELDS, READ_UNKNOWN, Consumer, Group, NamePlace, Pending, Stream, StreamCursor,
-    before_consumer, before_group, group_consumer, group_lag, id_decrement,
-    id_increment, names_next, pending_find, stream_acknowledge, stream_add_consumer,
-    stream_add_group, stream_assign, stream_check, stream_delete, stream_group, stream_has,
-    stream_new, stream_next, stream_remove_consumer, stream_remove_group, stream_seek, stream_top,
+    before_group, group_consumer, group_lag, id_decrement, id_increment, names_next, pending_find,
+    stream_acknowledge, stream_add_consumer, stream_add_group, stream_check, stream_delete,
+    stream_group, stream_has, stream_new, stream_next, stream_remove_consumer, stream_remove_group,
+    stream_seek, stream_top,
 )
 
 
@@ -405,19 +405,6 @@ cdef class StreamView:
                                    PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name),
                                    now_ms) != NULL
 
-    def see_consumer(self, bytes group not None, bytes name not None, int64_t now_ms):
-        cdef Stream *stream = self.changing()
-        cdef Group *native = self.group(stream, group)
-        cdef Consumer *consumer = group_consumer(native, PyBytes_AS_STRING(name),
-                                                 PyBytes_GET_SIZE(name))
-        if consumer != NULL:
-            before_consumer(self.pool(), stream, native, consumer)
-            consumer.seen_ms = now_ms
-            return False
-        stream_add_consumer(self.pool(), stream, native, PyBytes_AS_STRING(name),
-                            PyBytes_GET_SIZE(name), now_ms)
-        return True
-
     def remove_consumer(self, bytes group not None, bytes name not None):
         cdef Stream *stream = self.changing()
         cdef Group *native = self.group(stream, group)
@@ -469,14 +456,3 @@ cdef class StreamView:
         for id in ids:
             count += stream_acknowledge(self.pool(), stream, native, native_id(id))
         return count
-
-    def claim(self, bytes group not None, bytes consumer not None, id, int64_t delivered_ms,
-              uint64_t deliveries, int64_t now_ms):
-        cdef Stream *stream = self.changing()
-        cdef Group *native = self.group(stream, group)
-        cdef Consumer *reader = self.consumer(native, consumer)
-        cdef Pending *pending = stream_assign(self.pool(), stream, native, native_id(id), reader)
-        pending.delivered_ms = delivered_ms
-        pending.deliveries = deliveries
-        before_consumer(self.pool(), stream, native, reader)
-        reader.active_ms = now_ms

@@ -179,8 +179,10 @@ def samples() -> list[bytes]:
         view.delete([(2, 5)])
         view.add_group(b"group", (1, 0))
         view.add_consumer(b"group", b"consumer", 5)
-        for number in range(min(count, 20)):
-            view.claim(b"group", b"consumer", (number + 3, 5), 10, 1, 10)
+        call_in(
+            commands, "XREADGROUP", *"GROUP group consumer COUNT 20 STREAMS".split(), view.name, ">"
+        )
+        view.delete([(3, 5)])  # it stays pending
         names.append(b"x%d" % count)
     ctx.keyspace.set_string(0, b"string", b"abc" * 100)
     found = [dump(ctx, name) for name in (*names, b"string")]

@@ -189,10 +189,18 @@ class StreamMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.model.groups)
     @rule(data=st.data(), name=names, id=ids, deliveries=st.integers(0, 9))
     def claim(self, data: st.DataObject, name: bytes, id: StreamId, deliveries: int) -> None:
+        """Claim an entry that exists, one that is pending but may be deleted, or an unknown ID."""
         group_name, group = self.group(data)
         self.see(group_name, group, name)
-        self.view.claim(group_name, name, id, self.now_ms - 5, deliveries, self.now_ms)
+        known = dict(self.model.entries)
+        pending = sorted(one for owned in group.consumers.values() for one in owned)
+        id = data.draw(st.sampled_from([*known, *pending, id]))
+        words = [b"%d-%d" % id, "TIME", self.now_ms - 5, "RETRYCOUNT", deliveries, "FORCE"]
+        found = entries_of(call_in(self.context, "XCLAIM", "s", group_name, name, 0, *words))
+        assert found == ([(id, known[id])] if id in known else [])
         self.give(group, name, id, self.now_ms - 5, deliveries)
+        if id not in known:
+            del group.consumers[name][id]
 
     @precondition(lambda self: self.model.groups)
     @rule(data=st.data(), some=st.lists(ids, max_size=5))
@@ -235,8 +243,8 @@ class StreamMachine(RuleBasedStateMachine):
     def see(self, group_name: bytes, group: GroupModel, name: bytes) -> None:
         self.now_ms += 1
         self.context.runner.refresh_time()
-        new = self.view.see_consumer(group_name, name, self.now_ms)
-        assert new == (name not in group.consumers)
+        created = call_in(self.context, "XGROUP", "CREATECONSUMER", "s", group_name, name)
+        assert int(created[1:]) == (name not in group.consumers)
         group.consumers.setdefault(name, {})
 
     def give(

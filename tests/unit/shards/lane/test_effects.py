@@ -128,7 +128,7 @@ def test_deletion_expiry_and_moves_say_why_a_key_goes(ctx: Context, everything: 
         (b"expired", 0, b"b", EXPIRED, 0),
         (b"keymiss", 0, b"b", KEY_MISS, 0),
     ]
-    ctx.move(b"c", 3)
+    ctx.keyspace.move(0, b"c", 3)
     assert everything.take() == [
         ("before", 3, b"c", False),
         ("before", 0, b"c", True),
