@@ -11,7 +11,9 @@ from shards.types.dict cimport (
     dict_insert_reference, dict_place, dict_remove_reference, dict_reserve_references,
     dict_reserved_reference, dict_scan_bucket,
 )
-from shards.types.scoreleaf cimport LEAF_ENTRIES_MAX, Leaf, Scored, leaf_member, leaf_tags, name_tag
+from shards.types.scoreleaf cimport (
+    LEAF_ENTRIES_MAX, Leaf, Scored, leaf_ends, leaf_member, leaf_scores, leaf_tags, name_tag,
+)
 
 cdef enum:
     NOWHERE = LEAF_ENTRIES_MAX
@@ -238,17 +240,37 @@ cdef void names_renumber(Dict *names, Leaf **leaves) noexcept nogil:
             store32(reference_at(block, i) + 1, leaves[leaf_id(reference_at(block, i))].id)
 
 
+cdef void visit_cold(const Dict *names, Leaf **leaves, uint32_t bucket, uint32_t first,
+                     uint32_t count, NameVisit visit, void *context) noexcept nogil:
+    """Visit some members of a bucket, in stages whose cache misses overlap."""
+    cdef const Block *block = dict_place(names, bucket)[0]
+    cdef const Leaf *found[PREFETCHED_MEMBERS_MAX]
+    cdef uint32_t places[PREFETCHED_MEMBERS_MAX]
+    cdef size_t n = 0
+    cdef uint32_t i
+    for i in range(count):
+        found[i] = leaves[leaf_id(reference_at(block, first + i))]
+        places[i] = resolve(names, found[i], bucket, first + i)
+        prefetch(leaf_scores(found[i]) + places[i] * found[i].width)
+        prefetch(leaf_ends(found[i]) + places[i])
+    for i in range(count):
+        prefetch(leaf_member(found[i], places[i], &n))
+    for i in range(count):
+        visit(context, found[i], places[i])
+
+
 cdef uint64_t names_scan(const Dict *names, Leaf **leaves, uint64_t cursor, NameVisit visit,
                          void *context) noexcept nogil:
-    cdef uint32_t i, bucket = dict_scan_bucket(names, &cursor)
+    cdef uint32_t count, first = 0, bucket = dict_scan_bucket(names, &cursor)
     cdef const Block *block = dict_place(names, bucket)[0]
-    cdef const Leaf *leaf
+    cdef uint64_t following = cursor
+    prefetch_cold(names, dict_place(names, dict_scan_bucket(names, &following))[0], BLOCK_LINES)
     if block != NULL:
-        if names.count > CACHED_MEMBERS_MAX:
-            prefetch_leaves(leaves, block)
-        for i in range(block.count):
-            leaf = leaves[leaf_id(reference_at(block, i))]
-            visit(context, leaf, resolve(names, leaf, bucket, i))
+        prefetch_leaves(leaves, block)
+        while first < block.count:
+            count = min(block.count - first, <uint32_t>PREFETCHED_MEMBERS_MAX)
+            visit_cold(names, leaves, bucket, first, count, visit, context)
+            first += count
     return cursor
 
 
