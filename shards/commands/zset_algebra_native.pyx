@@ -27,9 +27,12 @@ from shards.lane.events cimport (
 )
 from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed
 from shards.memory.siphash cimport siphash13
+from shards.types.dict cimport DictRules, dict_hash
 from shards.types.kinds cimport ENCODING_LISTPACK
 from shards.types.listpack cimport Element, element_text
 from shards.types.scoreleaf cimport Scored
+from shards.types.scorenames cimport PREFETCHED_MEMBERS_MAX, names_prefetch_buckets
+from shards.types.scoretree cimport Zset, ZsetCursor, zcursor_score, zset_find
 from shards.types.set cimport Set, SetIterator, set_has, set_length, set_next
 from shards.types.zset cimport (
     SortedCursor, SortedItem, SortedSet, sorted_fill, sorted_find, sorted_item, sorted_length,
@@ -66,6 +69,12 @@ cdef struct Reader:             # zeroed: before the first member of a source
     uint64_t position
     SetIterator iterator
     SortedCursor cursor
+
+cdef struct Batch:              # the next members of a source, which are looked up together
+    uint32_t count
+    SortedItem items[PREFETCHED_MEMBERS_MAX]
+    uint64_t hashes[PREFETCHED_MEMBERS_MAX]
+    const DictRules *rules      # of those hashes; NULL if there are none
 
 cdef struct Query:
     Source *sources
@@ -109,13 +118,49 @@ cdef inline bint next_item(const Source *source, Reader *reader, SortedItem *ite
     return True
 
 
-cdef bint find_score(const Source *source, const SortedItem *item, double *score) noexcept nogil:
+cdef inline const Zset *tree_of(const Source *source) noexcept nogil:
+    """NULL unless the source is a large sorted set."""
+    if source.length == 0 or source.is_set or source.sorted.encoding == ENCODING_LISTPACK:
+        return NULL
+    return <const Zset *>source.sorted.value
+
+
+cdef bint next_batch(const Source *source, Reader *reader, const Source *probed,
+                     const Source *end, Batch *batch) noexcept nogil:
+    """Read members that will be looked up in the sources from `probed` to `end`."""
+    cdef const Zset *zset = NULL
+    cdef uint32_t i
+    batch.count, batch.rules = 0, NULL
+    while batch.count < PREFETCHED_MEMBERS_MAX and next_item(
+            source, reader, &batch.items[batch.count]):
+        batch.count += 1
+    while probed < end and zset == NULL:
+        zset = tree_of(probed)
+        probed += 1
+    if zset != NULL:
+        batch.rules = zset.members.rules
+        for i in range(batch.count):
+            batch.hashes[i] = dict_hash(zset.members, batch.items[i].member, batch.items[i].length)
+        names_prefetch_buckets(zset.members, batch.hashes, batch.count)
+    return batch.count > 0
+
+
+cdef inline bint find_score(const Source *source, const Batch *batch, uint32_t at,
+                            double *score) noexcept nogil:
+    cdef const SortedItem *item = &batch.items[at]
+    cdef const Zset *zset = tree_of(source)
+    cdef ZsetCursor cursor
     score[0] = 1
     if source.length == 0:
         return False
     if source.is_set:
         return set_has(&source.set, item.member, item.length)
-    return sorted_find(&source.sorted, item.member, item.length, score, NULL)
+    if zset == NULL or zset.members.rules != batch.rules:
+        return sorted_find(&source.sorted, item.member, item.length, score, NULL)
+    if not zset_find(zset, batch.hashes[at], item.member, item.length, &cursor):
+        return False
+    score[0] = zcursor_score(&cursor)
+    return True
 
 
 cdef int by_size(const void *left, const void *right) noexcept nogil:
@@ -391,24 +436,26 @@ cdef void unite(const Query *query, Result *result) noexcept nogil:
 
 cdef int64_t intersect(const Query *query, Result *result) noexcept nogil:
     """Count the common members, and collect them unless `result` is NULL. O(smallest * sources)"""
+    cdef const Source *sources = query.sources
     cdef Reader reader
-    cdef SortedItem item
+    cdef Batch batch
     cdef double score, other
     cdef int64_t found = 0
-    cdef uint32_t i
+    cdef uint32_t i, at
     memset(&reader, 0, sizeof(reader))
-    while next_item(&query.sources[0], &reader, &item):
-        score = or_zero(weighted(query, &query.sources[0], item.score))
-        for i in range(1, query.count):
-            if not find_score(&query.sources[i], &item, &other):
-                break
-            score = aggregated(query, score, weighted(query, &query.sources[i], other))
-        else:
-            if result != NULL:
-                append(result, &item, score, 0)
-            found += 1
-            if found == query.limit:
-                break
+    while next_batch(sources, &reader, sources + 1, sources + query.count, &batch):
+        for at in range(batch.count):
+            score = or_zero(weighted(query, sources, batch.items[at].score))
+            for i in range(1, query.count):
+                if not find_score(&sources[i], &batch, at, &other):
+                    break
+                score = aggregated(query, score, weighted(query, &sources[i], other))
+            else:
+                if result != NULL:
+                    append(result, &batch.items[at], score, 0)
+                found += 1
+                if found == query.limit:
+                    return found
     return found
 
 
@@ -416,22 +463,24 @@ cdef void subtract(const Query *query, Result *result) noexcept nogil:
     """Each other source is probed or read, whichever is less work. O(members of all) at most"""
     cdef const Source *first = &query.sources[0]
     cdef Reader reader
+    cdef Batch batch
     cdef SortedItem item
     cdef Scored *member
     cdef double score
-    cdef uint32_t i, larger = 1     # the others are sorted by size; this is the first probed one
+    cdef uint32_t i, at, larger = 1     # the others are sorted by size; this is the first probed one
     while larger < query.count and 2 * query.sources[larger].length <= first.length:
         larger += 1
     memset(&reader, 0, sizeof(reader))
-    while next_item(first, &reader, &item):
-        for i in range(larger, query.count):
-            if find_score(&query.sources[i], &item, &score):
-                break
-        else:
-            if larger == 1:
-                append(result, &item, item.score, 0)
+    while next_batch(first, &reader, first + larger, first + query.count, &batch):
+        for at in range(batch.count):
+            for i in range(larger, query.count):
+                if find_score(&query.sources[i], &batch, at, &score):
+                    break
             else:
-                find(result, &item, True)
+                if larger == 1:
+                    append(result, &batch.items[at], batch.items[at].score, 0)
+                else:
+                    find(result, &batch.items[at], True)
     cdef size_t left = result.count
     for i in range(1, larger):
         memset(&reader, 0, sizeof(reader))

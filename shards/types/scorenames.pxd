@@ -25,6 +25,9 @@ cdef Leaf *names_find(const Dict *names, Leaf **leaves, uint64_t hash, const cha
 # A hint that names_find comes next for up to PREFETCHED_MEMBERS_MAX hashes.
 cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashes,
                          uint32_t count) noexcept nogil
+# The same for the index alone, which is cheap enough for leaves that may be in the cache already.
+cdef void names_prefetch_buckets(const Dict *names, const uint64_t *hashes,
+                                 uint32_t count) noexcept nogil
 # The member must be in that leaf already, and all other references must be correct.
 cdef void names_add(Pool *pool, Dict *names, Leaf **leaves, uint64_t hash,
                     uint32_t id) noexcept nogil

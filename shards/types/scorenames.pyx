@@ -79,15 +79,22 @@ cdef void hash_all(const Dict *names, const Leaf *leaf, uint32_t place, uint32_t
         prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
 
 
+cdef void names_prefetch_buckets(const Dict *names, const uint64_t *hashes,
+                                 uint32_t count) noexcept nogil:
+    cdef uint32_t i
+    for i in range(count):
+        prefetch(dict_place(names, dict_bucket(names, hashes[i])))
+    for i in range(count):
+        prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
+    keep_call()
+
+
 cdef void names_prefetch(const Dict *names, Leaf **leaves, const uint64_t *hashes,
                          uint32_t count) noexcept nogil:
     cdef uint32_t ids[PREFETCHED_MEMBERS_MAX]
     cdef const Block *block
     cdef uint32_t i, at
-    for i in range(count):
-        prefetch(dict_place(names, dict_bucket(names, hashes[i])))
-    for i in range(count):
-        prefetch_cold(names, block_of(names, hashes[i]), BLOCK_LINES)
+    names_prefetch_buckets(names, hashes, count)
     for i in range(count):
         block, ids[i] = block_of(names, hashes[i]), 0
         for at in range(block.count if block != NULL else 0):
