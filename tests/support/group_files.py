@@ -58,7 +58,9 @@ def live(group):
     for one in order[::-1]:
         stop(one)
         own = "maxmemory-samples 7\n" * (one is a)  # an edit of one file alone
-        one.file.write_text(f"{one.file.read_text()}\ntimeout 500\nuser filed on >f\n{own}")
+        # Early releases copy the first member's edit into the others' files.
+        text = re.sub(r"(?m)^user filed .*\n", "", one.file.read_text())
+        one.file.write_text(f"{text}\ntimeout 500\nuser filed on >f\n{own}")
         one.start(wait=False)
         settle(group)
     group.write("SET after 2")
