@@ -155,6 +155,19 @@ def test_a_key_with_a_password_needs_it(server: Shardis, plain: RespClient) -> N
     assert pings(server)
 
 
+def test_the_files_for_outgoing_connections_are_checked(own_server: Callable[..., Shardis]) -> None:
+    files, refused = certificates(), b"Unable to update TLS configuration."
+    with own_server(shards=1).client() as client:
+        assert refused in set_all(client, tls_replication="yes")
+        own = {"tls_cert_file": files.server_crt, "tls_key_file": files.server_key}
+        assert set_all(client, **own, tls_ca_cert_file=files.ca_crt, tls_replication="yes") == OK
+        assert refused in set_all(client, tls_ca_cert_file="/nowhere.crt")
+        assert refused in set_all(client, tls_client_cert_file=files.client_crt)
+        pair = {"tls_client_cert_file": files.client_crt, "tls_client_key_file": files.client_key}
+        assert set_all(client, **pair) == OK
+        assert refused in set_all(client, tls_client_key_file=files.server_key)
+
+
 def test_tls_is_switched_on_and_off_at_run_time(own_server: Callable[..., Shardis]) -> None:
     server = own_server(shards=1, workers=2)
     server.tls_port = free_port()

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 NOT_BOUND: Final = "Failed to bind to specified addresses."
 NOT_LISTENING: Final = "Unable to listen on this port. Check server logs."
 NOT_TLS: Final = "Unable to update TLS configuration. Check server logs."
+OUTGOING: Final = ("tls-replication", "tls-cluster")
 
 
 @dataclass(slots=True)
@@ -68,12 +69,15 @@ class Endpoint:
         change = _Prepared()
         if changes_tls := not tls_context.DIRECTIVES.isdisjoint(changes):
             change.tls_files = file_versions(settings)
-        if settings["tls-port"] and (self._supervisor.plan.tls is None or changes_tls):
-            try:
+        try:
+            if settings["tls-port"] and (self._supervisor.plan.tls is None or changes_tls):
                 change.context = tls_context.server_context(settings)
-            except tls_context.TlsError:
-                named = next((name for name in changes if name.startswith("tls-")), "tls-port")
-                raise set_failed(named, NOT_TLS) from None
+            # Outgoing connections load the files when they need them, which is too late to refuse.
+            if any(settings[name] and (changes_tls or name in changes) for name in OUTGOING):
+                tls_context.client_context(settings)
+        except tls_context.TlsError:
+            named = next((name for name in changes if name.startswith("tls-")), "tls-port")
+            raise set_failed(named, NOT_TLS) from None
         if not listeners.DIRECTIVES.isdisjoint(changes):
             try:
                 change.sockets = self._listeners.stage(settings)
