@@ -189,7 +189,7 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
 def require_supported(info: Mapping[str, str]) -> None:
     """Raise ProtocolError if INFO server shows a shardis release that is too old."""
     if runs_old_release(info):
-        raise ProtocolError(f"the server {TOO_OLD}. Use that release's shardctl")
+        raise ProtocolError(f"the server {TOO_OLD}. Until then, use its own shardctl")
 
 
 def _require_main_port(info: dict[str, str], tls_port: int) -> None:

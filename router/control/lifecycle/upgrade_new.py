@@ -162,7 +162,8 @@ class Predecessor:
             logger.warning("The running server aborted the upgrade")
             raise ListenError("none")
         if "is_transient" not in answer:
-            self.refuse(OUTDATED)
+            # At this point, the old server takes any packet for success. Our exit makes it resume.
+            logger.critical("Upgrade aborted: %s", OUTDATED)
             raise ListenError("none")
         self.since, self.is_transient = answer["since"], answer["is_transient"]
 

@@ -3,6 +3,7 @@
 They are the only messages that pass between two versions of the server.
 """
 
+import select
 import socket
 
 import pytest
@@ -45,4 +46,4 @@ def test_a_server_that_does_not_describe_its_snapshot_gets_its_data_back(channel
     with pytest.raises(ListenError):
         Predecessor(new).wait_for_turn(Config())
     assert "version" in unpack(old.recv(4096))
-    assert "older than shardis 0.10.0" in unpack(old.recv(4096))["error"]
+    assert not select.select([old], [], [], 0)[0], "it would take any packet for success"
