@@ -50,7 +50,7 @@ class Order:
     """Switch the router to the new values."""
     follow_ups: Sequence[Step | AsyncStep] = ()
     """Bring the processes in line. One that fails restores its own directive. The rest still run,
-    because their directives are committed."""
+    so that the caller can roll their directives back with another change."""
 
     def check(self, change: Change) -> None:
         """Raise SetError if a component refuses the change."""

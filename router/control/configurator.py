@@ -7,7 +7,7 @@ import contextlib
 import copy
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK
@@ -22,6 +22,7 @@ from router.config.change import Change, Order
 from router.config.directives import lookup
 from router.config.scopes import SHARED
 from router.config.sizing import asks_for_auto
+from router.config.values import names_in
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.sync_target import SyncTarget
@@ -33,7 +34,7 @@ from sessions.acl.accounts import DEFAULT_USER
 from sessions.net.tls_context import TlsError
 
 if TYPE_CHECKING:
-    from protocol.settings.typed import ConfigValues
+    from protocol.settings.typed import ConfigValues, DirectiveName
 
 
 @dataclass
@@ -224,7 +225,27 @@ class Configurator:
     async def _change(
         self, changes: ConfigValues, in_exec: bool, keeps_users: bool = False
     ) -> None:
-        await self.order.apply(Change(changes, in_exec, keeps_users))
+        """Apply checked `changes`, all or none. Raises SetError."""
+        before = {name: self.config.requested(name) for name in names_in(changes)}
+        login = self.acl.default.definition()
+        try:
+            await self.order.apply(Change(changes, in_exec, keeps_users))
+        except SetError:
+            # A resize or a new AOF can only fail after the commit.
+            await self._roll_back(before, in_exec)
+            if "requirepass" in changes and not keeps_users:
+                await self.users.restore_passwords(self.acl, login)
+            raise
+
+    async def _roll_back(self, before: dict[DirectiveName, Any], in_exec: bool) -> None:
+        old = {name: x for name, x in before.items() if x != self.config.requested(name)}
+        if old:
+            change = Change(cast("ConfigValues", old), in_exec, keeps_users=True)
+            try:
+                self.order.check(change)
+                await self.order.apply(change)
+            except SetError as error:
+                logger.warning("Cannot roll back a failed CONFIG SET: %s", error)
 
 
 def _names_shards(pairs: list[tuple[bytes, bytes]]) -> bool:

@@ -6,16 +6,25 @@ import contextlib
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller, ChangeUsers
+from protocol.errors import CommandError
+from protocol.settings.words import bytes_of, text_of
+from protocol.version import NEW_COMMANDS
 from router.config.change import Change
+from router.control.group.shared_config.users import is_credential
 from router.control.supervisor.supervisor import Supervisor
 from sessions.acl.accounts import DEFAULT_USER
 
 if TYPE_CHECKING:
     from router.acl.users import Acl
     from router.control.group.shared_config.sharing import Sharing
+
+UNKNOWN_TO_PEER: Final = (
+    b"ERR The group's server %s runs another release, which may not know the command '%s'. "
+    b"Finish the upgrade first"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +73,26 @@ class UserChanges:
             if rules := self.shared_rules(DEFAULT_USER):
                 acl.set_user(DEFAULT_USER, rules)
             await self.publish_users(acl.set_password(change.values["requirepass"]))
+
+    async def restore_passwords(self, acl: Acl, definition: Sequence[str]) -> None:
+        """Give the default user the passwords of an earlier `definition` again."""
+        old = [*filter(is_credential, definition)]
+        if old != [*filter(is_credential, acl.default.definition())]:
+            rules = [b"resetpass", *map(bytes_of, old)]
+            await self.publish_users(acl.set_user(DEFAULT_USER, rules))
+
+    def require_known_commands(self, rules: Iterable[bytes]) -> None:
+        """Raise CommandError if another server of the group may be unable to apply ACL `rules`.
+
+        It would keep the user's old permissions, and share them again with its next edit.
+        """
+        if self.sharing is None:
+            return
+        named = (rule.strip(b"()").lower() for rule in rules)
+        new = (x[1:] for x in named if x[:1] in b"+-" and text_of(x[1:]) in NEW_COMMANDS)
+        others = (one for one in self.sharing.peers.others if one.has_other_release)
+        if (command := next(new, None)) and (peer := next(others, None)):
+            raise CommandError(UNKNOWN_TO_PEER % (peer.name.encode(), command))
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Send an ACL change to this server's processes, and record it for the sentinel group.

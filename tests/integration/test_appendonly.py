@@ -668,6 +668,24 @@ def test_a_directory_that_cannot_be_written_is_no_place_for_a_log(
         assert client.call("SET", "a", 2) == b"+OK\r\n"
 
 
+def test_a_config_set_whose_aof_fails_changes_nothing_else(tmp_path: Path, faults: Path) -> None:
+    faults.write_text(f"open {errno.EROFS} appendonlydir\n")
+    (tmp_path / "new").mkdir()
+    options = "--save", "900 1", "--enable-protected-configs", "yes"
+    with started(ours(tmp_path, *options)) as server, server.client() as client:
+        assert client.call("ACL", "SETUSER", "default", ">old") == b"+OK\r\n"
+        questions = ("CONFIG", "GET", "save", "dir", "requirepass", "appendonly"), ("ACL", "LIST")
+        before = [client.call(*words) for words in questions]
+        others = "save", "", "dir", str(tmp_path / "new"), "requirepass", "new"
+        assert b"Unable to turn on AOF" in client.call(
+            "CONFIG", "SET", "appendonly", "yes", *others
+        )
+        assert [client.call(*words) for words in questions] == before
+        with server.client() as other:
+            assert other.call("AUTH", "new").startswith(b"-WRONGPASS")
+            assert other.call("AUTH", "old") == b"+OK\r\n"
+
+
 def test_after_a_sync_has_failed_only_a_new_base_is_durable(tmp_path: Path, faults: Path) -> None:
     """After a failed fsync, WAITAOF reports success only once the AOF has been rewritten.
 

@@ -29,6 +29,7 @@ from typing import Any
 import click
 import pytest
 
+from protocol.version import NEW_COMMANDS
 from router.config.directives import FORGOTTEN
 from shardctl.main import main
 from tests.support.durable import digest, ours, started
@@ -135,6 +136,8 @@ def test_released_commands_directives_and_flags_exist(shardis: Shardis) -> None:
         *flags(main, "shardctl"),
     }
     assert set(LAST["names"]) - offered == set()
+    added = {name for name in offered - set(LAST["names"]) if name.startswith("command ")}
+    assert {name.removeprefix("command ") for name in added} == NEW_COMMANDS
 
 
 @pytest.mark.sample

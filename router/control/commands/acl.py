@@ -135,6 +135,7 @@ async def acl_setuser(call: Call, acl: Acl, users: UserChanges) -> None:
         raise CommandError(BAD_NAME)
     passwords = [rule[1:] for rule in call.args[3:] if rule.startswith(b">")]
     async with users.group_change(call.caller, passwords=passwords):
+        users.require_known_commands(b" ".join(call.args[3:]).split())
         try:
             rules = [*users.shared_rules(call.args[2], call.args[3:]), *call.args[3:]]
             message = acl.set_user(call.args[2], rules)
@@ -173,6 +174,7 @@ async def acl_load(
         content = await CONFIG_DISK.run(acl.read_file)
         passwords = [word[1:] for word in content.split() if word.startswith(b">")]
         async with users.group_change(call.caller, passwords=passwords):
+            users.require_known_commands(content.split())
             message = acl.load_file(content)
             if sharing is not None:
                 sharing.state.record_load()

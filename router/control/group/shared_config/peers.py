@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final
 
-from protocol.version import TOO_OLD, runs_old_release
+from protocol.version import SHARDIS_VERSION, TOO_OLD, runs_old_release
 from router.control.group.membership.decision import Address, info_fields
 from router.control.group.membership.queries import LoginError, Outdated, Queries, QueryError
 from router.control.group.shared_config.claims import Claims, Known, parse_claims
@@ -72,6 +72,7 @@ class Peer:
     stored_digest: str = ""  # the digest of our ledger in round `stored`
     is_primary: bool = False
     link: str = ""  # the source address of its replication link
+    has_other_release: bool = False  # as of its last reply
     is_slow: bool = False
     error: str = ""
     differences: list[str] = field(default_factory=list)  # users and settings that differ from ours
@@ -241,6 +242,7 @@ class Peers:
         )
         claims = parse_claims(reply["claims"])
         peer.is_primary, peer.link = bool(reply["is_primary"]), str(reply["link"])
+        peer.has_other_release = reply.get("release") != SHARDIS_VERSION
         if "index" in reply:
             entries, wants = ledger.compare(parse_entries(reply["index"]))
             reply = await self._share(peer, {"entries": entries, "wants": wants})

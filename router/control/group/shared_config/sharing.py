@@ -22,7 +22,7 @@ from actors.system.disk_queue import CONFIG_DISK
 from persistence.files.layout import MEMBER_FILE, SHARED_FILE
 from protocol.errors import CommandError
 from protocol.settings.words import bytes_of, text_of
-from protocol.version import TOO_OLD
+from protocol.version import SHARDIS_VERSION, TOO_OLD
 from replication.election.identity import Identity
 from router.acl.users import Acl, UsersError
 from router.common.log import logger
@@ -705,6 +705,7 @@ class Sharing:
         reply["is_primary"] = self._replication.primary is None and self._is_informed
         reply["link"] = self._replication.replicator.status.link.local_address
         reply["claims"] = self._claims.known()
+        reply["release"] = SHARDIS_VERSION
         reply["is_changing"] = self._changes > 0
         reply["is_stored"] = is_trusted and not self._store_error
         return json.dumps(reply).encode()

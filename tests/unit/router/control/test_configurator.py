@@ -67,6 +67,7 @@ class Router:
         members = Mock(stage=Mock(return_value=[]), commit=Mock(return_value=[]))
         place = Mock(claim_for=self.step("claim"), hold=self.step("hold"), stay=self.step("stay"))
         acl = Mock(log=Mock(trim=self.step("trim ACL log")))
+        acl.default.definition.return_value = ["on", "nopass"]
         acl.set_password.return_value = {"op": "users", "changed": [1], "removed": []}
         self.parts = SimpleNamespace(
             config=config,
@@ -163,6 +164,13 @@ def through(order, last):
     return order[: order.index(last) + 1]
 
 
+def assert_rolled_back(router, before):
+    """The router and the other processes have the values of `before` again."""
+    assert (router.config.values, Path.cwd()) == (before, Path(before["dir"]))
+    received = {name: x for one in router.broadcasts for name, x in one.items()}
+    assert received.items() <= before.items()
+
+
 @each_switch
 def test_a_change_of_everything_takes_its_steps_in_order(router_with, old, new, order):
     router = router_with(old)
@@ -255,30 +263,36 @@ def test_the_aof_stays_on_while_crash_recovery_needs_it(router_with):
 )
 def test_an_aof_that_cannot_begin_is_turned_off_again(router_with, step, error):
     router = router_with("no")
+    before = router.config.snapshot()
     router.failures[step] = error
     with pytest.raises(SetError, match="Unable to turn on AOF"):
         router.set(f"{ALL} appendonly yes")
-    assert router.events == [*through(TURNING_ON, step), "AOF off", "store", "broadcast"]
-    assert router.broadcasts[1:] == [{"appendonly": False}]
-    assert (router.config["appendonly"], router.config["port"]) == (False, 7001)
+    expected = [*through(TURNING_ON, step), "AOF off", "store", "broadcast"]
+    assert router.events[: len(expected)] == expected
+    assert router.broadcasts[1] == {"appendonly": False}
+    assert_rolled_back(router, before)
 
 
-def test_a_failed_resize_restores_the_shard_count_and_keeps_the_rest(router_with):
-    router = router_with("yes")
+@each_switch
+def test_a_failed_resize_rolls_everything_back(router_with, old, new, order):
+    router = router_with(old)
+    before = router.config.snapshot()
     router.failures["resize shards"] = ResizeError("no room")
     with pytest.raises(SetError, match=r"'shards'\) - no room"):
-        router.set(f"{ALL} appendonly yes")
-    assert router.events == [*STAYING_ON, "store", "broadcast"]
-    assert router.broadcasts[1:] == [{"shards": 2}]
-    assert (router.config["shards"], router.config["port"]) == (2, 7001)
+        router.set(f"{ALL} appendonly {new}")
+    expected = [*through(order, "resize shards"), "store", "broadcast"]
+    assert router.events[: len(expected)] == expected
+    assert router.broadcasts[1] == {"shards": 2}
+    assert_rolled_back(router, before)
 
 
-def test_an_aof_that_is_turned_on_begins_although_the_resize_fails(router_with):
+def test_an_aof_that_cannot_be_rolled_back_has_begun(router_with):
     router = router_with("no")
     router.failures["resize shards"] = ResizeError("no room")
+    router.needs_logs = True
     with pytest.raises(SetError, match=r"'shards'\) - no room"):
         router.set(f"{ALL} appendonly yes")
-    assert router.events[-2:] == ["keep slot map", "begin AOF"]
+    assert "begin AOF" in router.events
     assert (router.config["shards"], router.config["appendonly"]) == (2, True)
 
 

@@ -383,6 +383,23 @@ def test_members_that_are_too_old_neither_confirm_a_change_nor_waive_the_quorum(
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("rules", ["-lmove -LMOVEM", "(+himport|set ~a)", "(~a +zmove)"])
+def test_a_rule_with_a_new_command_waits_until_all_members_know_it(monkeypatch, rules):
+    async def main():
+        _, a, _, _ = await group()
+        users = UserChanges(MagicMock(), a.sharing)
+        with monkeypatch.context() as patch:
+            patch.setattr(sharing, "SHARDIS_VERSION", None)  # as 0.10.0 replies
+            await a.meet()
+            users.require_known_commands(b"-lmove ~lmovem >+lmovem () +@all".split())
+            with pytest.raises(CommandError, match="runs another release"):
+                users.require_known_commands(rules.encode().split())
+        await a.meet()
+        users.require_known_commands(rules.encode().split())
+
+    asyncio.run(main())
+
+
 def test_a_request_that_is_too_old_changes_nothing():
     one, entries = Member({}, 1), {"user intruder exists": [1, "yes"]}
     for request in json.dumps({"entries": entries}).encode(), one.request(digest="0"):
