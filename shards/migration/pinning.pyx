@@ -21,6 +21,7 @@ from shards.modules.json.tree cimport Tree
 from shards.types.dict cimport (
     DICT_REFERENCES, SEGMENT_BUCKETS, Block, Dict, DictItem, dict_place, dict_visit,
 )
+from shards.types.field_ttls cimport dict_deadline_bytes
 from shards.types.idtree cimport IdNode, IdTree, idnode_entries
 from shards.types.kinds cimport ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, ENCODING_STREAM
 from shards.types.quicklist cimport Quicklist, QuicklistNode
@@ -81,8 +82,7 @@ cdef uint32_t pin_dict(Pages *pages, const Dict *table, uint32_t first) noexcept
     if first == 0:
         pin(pages, table)
         pin(pages, table.rest)
-        if table.deadlines != NULL:
-            pages.other_bytes += (<const Zset *>table.deadlines).bytes * SCATTER_FACTOR
+        pages.other_bytes += dict_deadline_bytes(table) * SCATTER_FACTOR
     for bucket in range(first, end):
         if bucket % SEGMENT_BUCKETS == 0:
             pin(pages, dict_place(table, bucket))

@@ -1,7 +1,7 @@
 """Storage for the expiry times (deadlines) of hash fields, in Unix milliseconds; 0 means none.
 
     listpackex   field, value, deadline, ...   earliest first, fields without a TTL last
-    hashtable    the usual dict, plus a score tree of the fields that have a TTL
+    hashtable    the usual dict, plus a sorted set of the fields that have a TTL
 
 A hash gets this storage with its first TTL and keeps it. A field is *due* once its deadline is
 below the current time. Changing a deadline in a dict counts as a change of the field and its
@@ -20,13 +20,9 @@ cdef extern from *:
     const int64_t DEADLINE_MAX "((1LL << 46) - 1)"      # Redis's limit; exact as a double
 
 
-cdef inline Zset *dict_deadlines(const Dict *dict) noexcept nogil:
-    return <Zset *>dict.deadlines
-
-
 cdef inline bint has_ttl_storage(EntryEncoding encoding, const void *value) noexcept nogil:
     if encoding == ENCODING_HT:
-        return dict_deadlines(<const Dict *>value) != NULL
+        return (<const Dict *>value).deadlines != NULL
     return encoding == ENCODING_LISTPACK_EX
 
 
@@ -45,7 +41,11 @@ cdef int64_t dict_deadline(const Dict *dict, const char *field, size_t n) noexce
 # `rules` are those of sorted sets.
 cdef void dict_set_deadline(Pool *pool, const DictRules *rules, Dict *dict, const char *field,
                             size_t n, int64_t deadline) noexcept nogil
+# These also take a dict without TTLs. The last two are O(1).
 cdef void dict_copy_deadlines(Pool *pool, const Dict *source, Dict *target) noexcept nogil
+cdef void dict_free_deadlines(Pool *pool, Dict *dict) noexcept nogil
+cdef uint64_t dict_deadline_count(const Dict *dict) noexcept nogil
+cdef uint64_t dict_deadline_bytes(const Dict *dict) noexcept nogil
 
 # `field` points at the first element of a triple.
 cdef int64_t pack_deadline(const uint8_t *field) noexcept nogil

@@ -1,18 +1,53 @@
 """Storage for the TTLs of hash fields; see field_ttls.pxd."""
 
+from libc.math cimport INFINITY
 from libc.string cimport memcpy, memmove, memset
 
 from shards.memory.allocation cimport before_node, pool_alloc, pool_free
 from shards.types.dict cimport dict_bucket, dict_find, dict_hash
 from shards.types.edits cimport before_member
+from shards.types.kinds cimport ENCODING_LISTPACK, ENCODING_SKIPLIST
 from shards.types.listpack cimport (
     Element, listpack_append_many, listpack_end, listpack_first, listpack_get, listpack_new,
     listpack_next, listpack_replace_integer, listpack_shrink, listpack_skip, listpack_text,
 )
 from shards.types.scoretree cimport (
-    ZsetCursor, ZsetRange, zcursor_member, zcursor_next, zcursor_score, zset_check, zset_copy,
-    zset_count_below, zset_find, zset_insert, zset_new, zset_remove, zset_seek_first, zset_update,
+    ZsetCursor, ZsetRange, zcursor_score, zset_check, zset_find, zset_insert, zset_remove,
+    zset_update,
 )
+from shards.types.zset cimport (
+    SortedCursor, SortedItem, SortedSet, copy_zset, free_zset, sorted_add, sorted_count_range,
+    sorted_find, sorted_item, sorted_length, sorted_new, sorted_remove, sorted_seek_rank,
+    sorted_step, zset_footprint_of,
+)
+
+cdef enum:
+    # A tree takes 300 bytes even if it is nearly empty, so a few deadlines are kept in a listpack.
+    PACKED_DEADLINES_MAX = 16
+    PACKED_FIELD_BYTES_MAX = 256
+    IS_PACKED = 1               # a flag in `Dict.deadlines`
+
+
+cdef inline SortedSet deadlines_of(const Dict *dict) noexcept nogil:
+    """To change it, fill in `pool` and `rules`, and call `keep_deadlines` afterwards."""
+    cdef size_t tagged = <size_t>dict.deadlines
+    return SortedSet(NULL, NULL, PACKED_DEADLINES_MAX, PACKED_FIELD_BYTES_MAX,
+                     ENCODING_LISTPACK if tagged & IS_PACKED else ENCODING_SKIPLIST,
+                     <void *>(tagged & ~<size_t>IS_PACKED))
+
+
+cdef inline void keep_deadlines(Dict *dict, const SortedSet *set) noexcept nogil:
+    dict.deadlines = <char *>set.value + <size_t>(
+        IS_PACKED if set.encoding == ENCODING_LISTPACK else 0)
+
+
+cdef inline bint earliest_item(const Dict *dict, SortedItem *item) noexcept nogil:
+    cdef SortedSet set = deadlines_of(dict)
+    cdef SortedCursor cursor
+    if not sorted_seek_rank(&set, 0, &cursor):
+        return False
+    sorted_item(&cursor, item)
+    return True
 
 
 cdef inline uint8_t *next_triple(const uint8_t *field) noexcept nogil:
@@ -20,27 +55,27 @@ cdef inline uint8_t *next_triple(const uint8_t *field) noexcept nogil:
 
 
 cdef int64_t earliest_deadline(EntryEncoding encoding, const void *value) noexcept nogil:
-    cdef ZsetCursor cursor
+    cdef SortedItem item
     cdef uint8_t *first
     if not has_ttl_storage(encoding, value):
         return 0
     if encoding == ENCODING_LISTPACK_EX:
         first = listpack_first(<Listpack *>value)
         return pack_deadline(first) if first != NULL else 0
-    if not zset_seek_first(dict_deadlines(<const Dict *>value), &cursor):
-        return 0
-    return <int64_t>zcursor_score(&cursor)
+    return <int64_t>item.score if earliest_item(<const Dict *>value, &item) else 0
 
 
 cdef uint64_t count_due(EntryEncoding encoding, const void *value, int64_t now_ms) noexcept nogil:
-    cdef ZsetRange alive
+    cdef ZsetRange due
+    cdef SortedSet set
     cdef uint64_t count = 0
     if not 0 < earliest_deadline(encoding, value) < now_ms:
         return 0
     if encoding == ENCODING_HT:
-        memset(&alive, 0, sizeof(alive))
-        alive.min_score = <double>now_ms
-        return zset_count_below(dict_deadlines(<const Dict *>value), &alive)
+        memset(&due, 0, sizeof(due))
+        due.min_score, due.max_score, due.max_exclusive = -INFINITY, <double>now_ms, True
+        set = deadlines_of(<const Dict *>value)
+        return sorted_count_range(&set, &due)
     cdef uint8_t *p = listpack_first(<Listpack *>value)
     while p != NULL and 0 < pack_deadline(p) < now_ms:
         count += 1
@@ -50,11 +85,14 @@ cdef uint64_t count_due(EntryEncoding encoding, const void *value, int64_t now_m
 
 cdef const char *earliest_field(EntryEncoding encoding, const void *value, char *digits,
                                 size_t *n) noexcept nogil:
-    cdef ZsetCursor cursor
+    cdef SortedItem item
     if encoding == ENCODING_LISTPACK_EX:
         return listpack_text(listpack_first(<Listpack *>value), digits, n)
-    zset_seek_first(dict_deadlines(<const Dict *>value), &cursor)
-    return zcursor_member(&cursor, n)
+    earliest_item(<const Dict *>value, &item)
+    n[0] = item.length
+    if item.member == item.scratch:
+        return <const char *>memcpy(digits, item.scratch, item.length)
+    return item.member
 
 
 # Dicts
@@ -73,28 +111,54 @@ cdef void tree_set_deadline(Pool *pool, Zset *tree, const char *name, size_t n,
 
 
 cdef int64_t dict_deadline(const Dict *dict, const char *field, size_t n) noexcept nogil:
-    cdef Zset *tree = dict_deadlines(dict)
-    cdef ZsetCursor cursor
-    if tree == NULL or not zset_find(tree, dict_hash(tree.members, field, n), field, n, &cursor):
+    cdef SortedSet set = deadlines_of(dict)
+    cdef double deadline
+    if set.value == NULL or not sorted_find(&set, field, n, &deadline, NULL):
         return 0
-    return <int64_t>zcursor_score(&cursor)
+    return <int64_t>deadline
 
 
 cdef void dict_set_deadline(Pool *pool, const DictRules *rules, Dict *dict, const char *field,
                             size_t n, int64_t deadline) noexcept nogil:
-    if deadline == 0 and dict_deadlines(dict) == NULL:
+    cdef double stored
+    if deadline == 0 and dict.deadlines == NULL:
         return
     cdef size_t bucket = dict_bucket(dict, dict_hash(dict, field, n))
     before_member(pool, dict, field, n)
     before_node(pool, dict, <const void *>(bucket + 1))
-    if dict_deadlines(dict) == NULL:
-        dict.deadlines = zset_new(pool, rules)
-    tree_set_deadline(pool, dict_deadlines(dict), field, n, deadline)
+    cdef SortedSet set = deadlines_of(dict)
+    set.pool, set.rules = pool, rules
+    if set.value == NULL:
+        sorted_new(&set, 1, n)
+    if deadline:
+        sorted_add(&set, 0, <double>deadline, field, n, &stored)
+    else:
+        sorted_remove(&set, field, n)
+    keep_deadlines(dict, &set)
 
 
 cdef void dict_copy_deadlines(Pool *pool, const Dict *source, Dict *target) noexcept nogil:
-    if dict_deadlines(source) != NULL:
-        target.deadlines = zset_copy(pool, dict_deadlines(source))
+    cdef SortedSet set = deadlines_of(source)
+    if set.value != NULL:
+        set.value = copy_zset(pool, set.encoding, set.value)
+        keep_deadlines(target, &set)
+
+
+cdef void dict_free_deadlines(Pool *pool, Dict *dict) noexcept nogil:
+    cdef SortedSet set = deadlines_of(dict)
+    if set.value != NULL:
+        free_zset(pool, set.encoding, set.value)
+        dict.deadlines = NULL
+
+
+cdef uint64_t dict_deadline_count(const Dict *dict) noexcept nogil:
+    cdef SortedSet set = deadlines_of(dict)
+    return sorted_length(&set) if set.value != NULL else 0
+
+
+cdef uint64_t dict_deadline_bytes(const Dict *dict) noexcept nogil:
+    cdef SortedSet set = deadlines_of(dict)
+    return zset_footprint_of(set.encoding, set.value) if set.value != NULL else 0
 
 
 # Listpacks
@@ -151,10 +215,11 @@ cdef Listpack *repack(Pool *pool, Listpack *pack, bint to_triples) noexcept nogi
 cdef int check_deadlines(EntryEncoding encoding, const void *value) except -1:
     cdef const Dict *dict = <const Dict *>value
     cdef int64_t deadline, previous = 1
-    cdef ZsetCursor cursor
-    cdef const char *field
+    cdef SortedSet set
+    cdef SortedCursor cursor
+    cdef SortedItem item
+    cdef bint more
     cdef uint8_t *p
-    cdef size_t n = 0
     if encoding == ENCODING_LISTPACK_EX:
         p = listpack_first(<Listpack *>value)
         while p != NULL:
@@ -164,11 +229,17 @@ cdef int check_deadlines(EntryEncoding encoding, const void *value) except -1:
             previous = deadline
             p = next_triple(p)
     elif has_ttl_storage(encoding, value):
-        zset_check(dict_deadlines(dict))
-        zset_seek_first(dict_deadlines(dict), &cursor)
-        while cursor.leaf != NULL:
-            field = zcursor_member(&cursor, &n)
-            if not dict_find(dict, dict_hash(dict, field, n), field, n, NULL):
+        set = deadlines_of(dict)
+        if set.encoding != ENCODING_LISTPACK:
+            zset_check(<Zset *>set.value)
+        more = sorted_seek_rank(&set, 0, &cursor)
+        while more:
+            sorted_item(&cursor, &item)
+            if item.score < previous:
+                raise AssertionError("fields are not ordered by deadline")
+            previous = <int64_t>item.score
+            if not dict_find(dict, dict_hash(dict, item.member, item.length), item.member,
+                             item.length, NULL):
                 raise AssertionError("a deleted field has a deadline")
-            zcursor_next(&cursor)
+            more = sorted_step(&cursor, False)
     return 0

@@ -26,8 +26,8 @@ from shards.types.dict cimport (
 )
 from shards.types.field_ttls cimport (
     ENCODING_LISTPACK_EX, check_deadlines, count_due, dict_copy_deadlines, dict_deadline,
-    dict_deadlines, dict_set_deadline, earliest_deadline, has_ttl_storage, pack_deadline,
-    pack_set_deadline, repack,
+    dict_deadline_bytes, dict_deadline_count, dict_free_deadlines, dict_set_deadline,
+    earliest_deadline, has_ttl_storage, pack_deadline, pack_set_deadline, repack,
 )
 from shards.types.kinds cimport (
     ENCODING_HT,
@@ -59,7 +59,6 @@ from shards.types.listpack cimport (
     listpack_text,
     listpack_validate,
 )
-from shards.types.scoretree cimport Zset, zset_count, zset_footprint, zset_free
 
 
 cdef enum:
@@ -78,8 +77,7 @@ cdef void free_hash(Pool *pool, EntryEncoding encoding, void *value) noexcept no
     if encoding != ENCODING_HT:
         listpack_free(pool, <Listpack *>value)
     else:
-        if dict_deadlines(<Dict *>value) != NULL:
-            zset_free(pool, dict_deadlines(<Dict *>value))
+        dict_free_deadlines(pool, <Dict *>value)
         dict_free(pool, <Dict *>value)
 
 
@@ -94,8 +92,7 @@ cdef void *copy_hash(Pool *pool, EntryEncoding encoding, const void *value) noex
 cdef uint64_t footprint(EntryEncoding encoding, const void *value) noexcept nogil:
     if encoding != ENCODING_HT:
         return listpack_footprint(<const Listpack *>value)
-    cdef const Zset *tree = dict_deadlines(<const Dict *>value)
-    return dict_footprint(<const Dict *>value) + (zset_footprint(tree) if tree != NULL else 0)
+    return dict_footprint(<const Dict *>value) + dict_deadline_bytes(<const Dict *>value)
 
 
 cdef uint64_t length(EntryEncoding encoding, const void *value) noexcept nogil:
@@ -110,8 +107,7 @@ cdef uint64_t effort(EntryEncoding encoding, const void *value) noexcept nogil:
     if encoding != ENCODING_HT:
         return 1 + (<const Listpack *>value).bytes // EFFORT_BYTES
     cdef const Dict *dict = <const Dict *>value
-    cdef uint64_t timed = zset_count(dict_deadlines(dict)) if dict_deadlines(dict) != NULL else 0
-    return timed + dict.count // EFFORT_MEMBERS + dict.bytes // EFFORT_BYTES
+    return dict_deadline_count(dict) + dict.count // EFFORT_MEMBERS + dict.bytes // EFFORT_BYTES
 
 
 cdef TypeHooks hash_hooks() noexcept:
@@ -181,7 +177,7 @@ cdef inline bint hidden_in_pack(const Hash *hash, const uint8_t *p) noexcept nog
 
 
 cdef inline bint hidden_in_dict(const Hash *hash, const char *field, size_t n) noexcept nogil:
-    return (unlikely(dict_deadlines(<Dict *>hash.value) != NULL)
+    return (unlikely((<Dict *>hash.value).deadlines != NULL)
             and earliest_deadline(ENCODING_HT, hash.value) < hash.now_ms
             and 0 < dict_deadline(<Dict *>hash.value, field, n) < hash.now_ms)
 
@@ -370,7 +366,7 @@ cdef bint hash_delete(Hash *hash, const char *field, size_t n) noexcept nogil:
         hash.value = listpack_delete(hash.pool, <Listpack *>hash.value, &p, stride(hash.encoding))
         return True
     dict = <Dict *>hash.value
-    if unlikely(dict_deadlines(dict) != NULL):
+    if unlikely(dict.deadlines != NULL):
         dict_set_deadline(hash.pool, hash.deadline_rules, dict, field, n, 0)
     return dict_remove(hash.pool, dict, dict_hash(dict, field, n), field, n)
 

@@ -64,6 +64,9 @@ cdef enum Added:
     ADD_NAN = 4                 # the sum is not a number; nothing has changed
 
 cdef TypeHooks zset_hooks() noexcept
+cdef void free_zset(Pool *pool, EntryEncoding encoding, void *value) noexcept nogil
+cdef void *copy_zset(Pool *pool, EntryEncoding encoding, const void *value) noexcept nogil
+cdef uint64_t zset_footprint_of(EntryEncoding encoding, const void *value) noexcept nogil
 
 # Fill in encoding and value of a new empty set that is about to get `count` members, the first (or
 # longest) of which has so many bytes.

@@ -160,6 +160,29 @@ def test_a_backlog_of_expired_fields_is_hidden_and_deleted_in_steps() -> None:
     assert stored(replayed(log)) == stored(shard)
 
 
+@pytest.mark.parametrize("name", [b"f%d", b"%d", b"0%d", b"x" * 255 + b"%d"], ids=len)
+def test_a_dict_keeps_its_deadlines_as_they_outgrow_their_listpack(name: bytes) -> None:
+    shard, model = limited(0), {}
+    for n in range(20):
+        model[name % n] = 1, shard.now_ms + 100 - n % 7
+        shard.call("HSETEX", "a", "PXAT", model[name % n][1], "FIELDS", 1, name % n, 1)
+        shard.call("COPY", "a", "b", "REPLACE")
+        run_script(
+            shard, [["HSETEX", "b", "PX", 5, "FIELDS", 2, name % 0, 2, "g", 2]], commit=False
+        )
+        assert stored(shard) == {b"a": model, b"b": model, b"c": {}}
+        if n == 9:
+            shard.call("COPY", "a", "few")
+    shard.now_ms += 97
+    few = {name % n: model[name % n] for n in range(10)}
+    assert_reads(shard, b"a", alive(model, shard.now_ms))
+    assert_reads(shard, b"few", alive(few, shard.now_ms))
+    expire_fields(shard.keyspace, 0)
+    shard.call("RENAME", "few", "c")
+    left = alive(model, shard.now_ms)
+    assert stored(shard) == {b"a": left, b"b": left, b"c": alive(few, shard.now_ms)}
+
+
 def test_one_write_removes_the_last_ttl_and_outgrows_the_listpack() -> None:
     shard = limited(2)
     shard.call("HSET", "a", "f", 1, "g", 1)
