@@ -153,6 +153,9 @@ class Service(Barriers):
     def shared_rules(self, user: bytes, rules: list[bytes]) -> list[bytes]:
         return []
 
+    def require_known_commands(self, rules: object) -> None:
+        """A sentinel shares its users with nobody."""
+
     async def send_users(self, message: ChangeUsers) -> None:
         self.dispatcher.change_users(message)
 
