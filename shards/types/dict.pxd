@@ -68,7 +68,7 @@ cdef struct Dict:
     uint32_t buckets            # at least 1
     uint32_t mask               # the smallest 2^n - 1 that is not below buckets - 1
     uint32_t rest_size          # pointers that fit into `rest`
-    uint16_t first_size         # 4 to 512
+    uint16_t first_size         # 2 to 512
     uint16_t largest            # no bucket has more members
     uint16_t largest_lately     # nor has one that was split or has grown since `mask` last grew
     uint8_t kind                # DictKind

@@ -27,7 +27,7 @@ from shards.types.edits cimport before_member
 cdef enum:
     FAR = 255
     FAR_RECORD_BYTES = 10
-    FIRST_SIZE_MIN = 4
+    FIRST_SIZE_MIN = 2
     SCRATCH_BYTES = 4096
     COUNT_MAX = 65535
     BLOCK_LINES = 3             # cache lines of a typical bucket
@@ -223,6 +223,7 @@ cdef void directory_pop(Pool *pool, Dict *dict) noexcept nogil:
     """One bucket less: the last one, whose members are elsewhere now."""
     cdef uint32_t bucket = dict.buckets - 1
     cdef uint32_t segment
+    cdef Block **larger
     dict.buckets = bucket
     if bucket - 1 <= dict.mask >> 1:
         dict.mask >>= 1
@@ -241,7 +242,10 @@ cdef void directory_pop(Pool *pool, Dict *dict) noexcept nogil:
                     pool, dict.rest, dict.rest_size * sizeof(Block **))
     elif bucket * 4 == dict.first_size and dict.first_size > FIRST_SIZE_MIN:
         dict.first_size //= 2
-        dict.first = <Block **>pool_resize(pool, dict.first, dict.first_size * sizeof(Block *))
+        larger = dict.first     # a resize in place would not return the last few bytes
+        dict.first = <Block **>pool_alloc(pool, dict.first_size * sizeof(Block *))
+        memcpy(dict.first, larger, dict.first_size * sizeof(Block *))
+        pool_free(pool, larger)
 
 
 cdef inline void before_bucket(const Pool *pool, const Dict *dict, uint32_t bucket) noexcept nogil:
