@@ -179,9 +179,8 @@ def samples() -> list[bytes]:
         view.delete([(2, 5)])
         view.add_group(b"group", (1, 0))
         view.add_consumer(b"group", b"consumer", 5)
-        call_in(
-            commands, "XREADGROUP", *"GROUP group consumer COUNT 20 STREAMS".split(), view.name, ">"
-        )
+        reader = "GROUP", "group", "consumer", "COUNT", 20
+        call_in(commands, "XREADGROUP", *reader, "STREAMS", view.name, ">")
         view.delete([(3, 5)])  # it stays pending
         names.append(b"x%d" % count)
     ctx.keyspace.set_string(0, b"string", b"abc" * 100)
