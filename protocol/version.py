@@ -15,11 +15,8 @@ OLDEST_PEER: Final = "0.10.0"
 TOO_OLD: Final = f"is older than shardis {OLDEST_PEER}, and must be upgraded to that release first"
 """Follows the name of a peer, in every refusal of one."""
 NEW_COMMANDS: Final = frozenset(
-    {
-        *("lmovem", "blmovem", "zmove", "bzmove", "zmovemember", "sdiffcard", "sunioncard"),
-        *("himport", "himport|discard", "himport|discardall", "himport|prepare", "himport|set"),
-        "bitrangeintarray",
-    }
+    {"lmovem", "blmovem", "zmove", "bzmove", "zmovemember"}
+    | {"sdiffcard", "sunioncard", "himport", "bitrangeintarray"}
 )
 """The commands that OLDEST_PEER lacks, so it cannot apply an ACL rule that names one."""
 

@@ -345,13 +345,14 @@ def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
 
 
 def _tls_context(config: Config) -> Any:
-    """Return the context for tls-port, or None if TLS is off. Raises ListenError."""
-    if not config["tls-port"]:
+    """Check the TLS files, and return the context for tls-port, if any. Raises ListenError."""
+    if not (config["tls-port"] or config["tls-replication"] or config["tls-cluster"]):
         return None
-    from sessions.net.tls_context import TlsError, server_context
+    from sessions.net.tls_context import TlsError, check_outgoing, server_context
 
     try:
-        return server_context(config.values)
+        check_outgoing(config.values)
+        return server_context(config.values) if config["tls-port"] else None
     except TlsError:
         logger.warning("Failed to configure TLS. Check logs for more info.")
         raise ListenError("tls") from None

@@ -310,6 +310,7 @@ class Assembly(Components):
             self.users,
             self.rewriter,
             self.resizer,
+            self.reshaper,
             self.placement,
             self.resync,
             config_set_order(self),

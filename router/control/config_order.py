@@ -53,6 +53,7 @@ def config_set_order(parts: Components) -> Order:
             # The other stages need a number of shards, and the maxclients that fits it.
             Stage(shards.stage),
             Stage(lambda change: fit_maxclients(change.values, config.values)),
+            Stage(_with_values(endpoint.check_outgoing)),
             Stage(_with_values(endpoint.stage), endpoint.abandon),
             Stage(aof.stage, aof.release_unused),
             # Keep this last: it takes effect at once, and cannot be abandoned.

@@ -21,12 +21,13 @@ from router.config import Config, SetError, set_failed
 from router.config.change import Change, Order
 from router.config.directives import lookup
 from router.config.scopes import SHARED
-from router.config.sizing import asks_for_auto
+from router.config.sizing import AUTO, asks_for_auto
 from router.config.values import names_in
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.sync_target import SyncTarget
 from router.control.shape.placement import Placement
+from router.control.shape.reshaper import Reshaper
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import ResizeError, Resizer
 from router.control.user_changes import UserChanges
@@ -46,6 +47,7 @@ class Configurator:
     users: UserChanges
     rewriter: Rewriter
     resizer: Resizer
+    reshaper: Reshaper
     placement: Placement
     resync: SyncTarget
     order: Order  # of CONFIG SET
@@ -226,7 +228,7 @@ class Configurator:
         self, changes: ConfigValues, in_exec: bool, keeps_users: bool = False
     ) -> None:
         """Apply checked `changes`, all or none. Raises SetError."""
-        before = {name: self.config.requested(name) for name in names_in(changes)}
+        before = {name: self._setting(name) for name in names_in(changes)}
         login = self.acl.default.definition()
         try:
             await self.order.apply(Change(changes, in_exec, keeps_users))
@@ -237,8 +239,14 @@ class Configurator:
                 await self.users.restore_passwords(self.acl, login)
             raise
 
+    def _setting(self, name: DirectiveName) -> Any:
+        """Return the value that CONFIG SET would need to bring back the present state."""
+        if name == "shards":  # its default of 0 would ask for a fixed count
+            return AUTO if self.reshaper.active else self.config["shards"]
+        return self.config.requested(name)
+
     async def _roll_back(self, before: dict[DirectiveName, Any], in_exec: bool) -> None:
-        old = {name: x for name, x in before.items() if x != self.config.requested(name)}
+        old = {name: x for name, x in before.items() if x != self._setting(name)}
         if old:
             change = Change(cast("ConfigValues", old), in_exec, keeps_users=True)
             try:

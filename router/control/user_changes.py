@@ -89,7 +89,8 @@ class UserChanges:
         if self.sharing is None:
             return
         named = (rule.strip(b"()").lower() for rule in rules)
-        new = (x[1:] for x in named if x[:1] in b"+-" and text_of(x[1:]) in NEW_COMMANDS)
+        commands = (rule[1:].partition(b"|")[0] for rule in named if rule.startswith((b"+", b"-")))
+        new = (command for command in commands if text_of(command) in NEW_COMMANDS)
         others = (one for one in self.sharing.peers.others if one.has_other_release)
         if (command := next(new, None)) and (peer := next(others, None)):
             raise CommandError(UNKNOWN_TO_PEER % (peer.name.encode(), command))

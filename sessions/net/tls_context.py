@@ -66,6 +66,7 @@ DIRECTIVES: Final[frozenset[DirectiveName]] = frozenset(
 Setting one rebuilds the context even if the value is unchanged, which is how to load renewed
 certificates from the same paths.
 """
+OUTGOING: Final = ("tls-replication", "tls-cluster")
 
 logger = logging.getLogger("shardis")
 _last_outgoing: dict[tuple[Any, ...], ssl.SSLContext] = {}  # TLS directives -> last good context
@@ -115,6 +116,12 @@ def client_context(settings: ConfigValues) -> ssl.SSLContext:
     context.check_hostname = False
     _configure(context, settings, ssl.CERT_REQUIRED)
     return context
+
+
+def check_outgoing(settings: ConfigValues) -> None:
+    """Raise TlsError if outgoing connections use TLS, but their files are unusable."""
+    if any(settings[name] for name in OUTGOING):
+        client_context(settings)
 
 
 def outgoing_context(settings: ConfigValues) -> ssl.SSLContext:

@@ -467,7 +467,8 @@ cdef void subtract(const Query *query, Result *result) noexcept nogil:
     cdef SortedItem item
     cdef Scored *member
     cdef double score
-    cdef uint32_t i, at, larger = 1     # the others are sorted by size; this is the first probed one
+    cdef uint32_t i, at
+    cdef uint32_t larger = 1        # the others are sorted by size; this is the first probed one
     while larger < query.count and 2 * query.sources[larger].length <= first.length:
         larger += 1
     memset(&reader, 0, sizeof(reader))

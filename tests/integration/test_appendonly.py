@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import shutil
 import signal
@@ -684,6 +685,18 @@ def test_a_config_set_whose_aof_fails_changes_nothing_else(tmp_path: Path, fault
         with server.client() as other:
             assert other.call("AUTH", "new").startswith(b"-WRONGPASS")
             assert other.call("AUTH", "old") == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("count", ["auto", "1"])
+def test_a_config_set_whose_aof_fails_keeps_the_default_shape(
+    tmp_path: Path, faults: Path, count: str
+) -> None:
+    faults.write_text(f"open {errno.EROFS} appendonlydir\n")
+    with started(ours(tmp_path, shards=0)) as server, server.client() as client:
+        reply = client.call("CONFIG", "SET", "appendonly", "yes", "shards", count)
+        assert b"Unable to turn on AOF" in reply
+        shape = json.loads(client.call("SHARDIS", "SHARDS").partition(b"\r\n")[2])
+        assert (shape["wanted"], shape["shape"]["mode"]) == (1, "auto")
 
 
 def test_after_a_sync_has_failed_only_a_new_base_is_durable(tmp_path: Path, faults: Path) -> None:

@@ -137,7 +137,7 @@ def test_released_commands_directives_and_flags_exist(shardis: Shardis) -> None:
     }
     assert set(LAST["names"]) - offered == set()
     added = {name for name in offered - set(LAST["names"]) if name.startswith("command ")}
-    assert {name.removeprefix("command ") for name in added} == NEW_COMMANDS
+    assert {name.removeprefix("command ").partition("|")[0] for name in added} == NEW_COMMANDS
 
 
 @pytest.mark.sample

@@ -202,6 +202,19 @@ def test_start_without_a_certificate_is_refused(own_server: Callable[..., Shardi
     assert "Failed to configure TLS. Check logs for more info." in log
 
 
+def test_start_with_a_mismatched_key_for_replication_is_refused() -> None:
+    from tests.integration.test_listening import run_to_end
+
+    files = certificates()
+    code, log = run_to_end(
+        *("--port", str(free_port()), "--tls-replication", "yes"),
+        *("--tls-cert-file", str(files.client_crt), "--tls-key-file", str(files.server_key)),
+        *("--tls-ca-cert-file", str(files.ca_crt)),
+    )
+    assert code == 1
+    assert "Failed to configure TLS. Check logs for more info." in log
+
+
 class BareClient:
     """A TLS client that lets the test decide when to send close_notify."""
 

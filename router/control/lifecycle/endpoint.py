@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from actors.ipc.listening import Listener
 from router.common import listeners
 from router.common.listeners import ListenError, Listeners, Staged
-from router.config import Config, set_failed
+from router.config import Config, SetError, set_failed
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
 from sessions.net import tls_context
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 NOT_BOUND: Final = "Failed to bind to specified addresses."
 NOT_LISTENING: Final = "Unable to listen on this port. Check server logs."
 NOT_TLS: Final = "Unable to update TLS configuration. Check server logs."
-OUTGOING: Final = ("tls-replication", "tls-cluster")
 
 
 @dataclass(slots=True)
@@ -60,6 +59,17 @@ class Endpoint:
     certificates: CertificateWatcher
     _prepared: _Prepared = field(default_factory=_Prepared)  # by the CONFIG SET in progress
 
+    def check_outgoing(self, changes: ConfigValues) -> None:
+        """Raise SetError if `changes` would keep outgoing TLS connections from being made.
+
+        Those load their files only when they connect, which is too late to refuse them.
+        """
+        if changes.keys() & {*tls_context.DIRECTIVES, *tls_context.OUTGOING}:
+            try:
+                tls_context.check_outgoing({**self._config.values, **changes})
+            except tls_context.TlsError:
+                raise _not_tls(changes) from None
+
     def stage(self, changes: ConfigValues) -> None:
         """Bind the sockets and load the certificates that `changes` needs, without using them yet.
 
@@ -69,15 +79,11 @@ class Endpoint:
         change = _Prepared()
         if changes_tls := not tls_context.DIRECTIVES.isdisjoint(changes):
             change.tls_files = file_versions(settings)
-        try:
-            if settings["tls-port"] and (self._supervisor.plan.tls is None or changes_tls):
+        if settings["tls-port"] and (self._supervisor.plan.tls is None or changes_tls):
+            try:
                 change.context = tls_context.server_context(settings)
-            # Outgoing connections load the files when they need them, which is too late to refuse.
-            if any(settings[name] and (changes_tls or name in changes) for name in OUTGOING):
-                tls_context.client_context(settings)
-        except tls_context.TlsError:
-            named = next((name for name in changes if name.startswith("tls-")), "tls-port")
-            raise set_failed(named, NOT_TLS) from None
+            except tls_context.TlsError:
+                raise _not_tls(changes) from None
         if not listeners.DIRECTIVES.isdisjoint(changes):
             try:
                 change.sockets = self._listeners.stage(settings)
@@ -145,3 +151,7 @@ class Endpoint:
         await self._supervisor.hand_listeners(accepting)
         for listener in change.given_up:
             listener.close()
+
+
+def _not_tls(changes: ConfigValues) -> SetError:
+    return set_failed(next((x for x in changes if x.startswith("tls-")), "tls-port"), NOT_TLS)

@@ -92,7 +92,7 @@ class Router:
                 favor=AsyncMock(),
                 resize=self.awaited("resize shards"),
             ),
-            reshaper=Mock(configured=self.awaited("shard mode")),
+            reshaper=Mock(active=False, configured=self.awaited("shard mode")),
             placement=Mock(prepare=AsyncMock(return_value=False), busy_slots=AsyncMock()),
             replication=Mock(reconfigure=self.awaited("replication")),
             resync=Mock(is_active=False),

@@ -383,7 +383,9 @@ def test_members_that_are_too_old_neither_confirm_a_change_nor_waive_the_quorum(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("rules", ["-lmove -LMOVEM", "(+himport|set ~a)", "(~a +zmove)"])
+@pytest.mark.parametrize(
+    "rules", ["-lmove -LMOVEM", "(+himport|set ~a)", "(~a +zmove)", "+lmovem|k"]
+)
 def test_a_rule_with_a_new_command_waits_until_all_members_know_it(monkeypatch, rules):
     async def main():
         _, a, _, _ = await group()
