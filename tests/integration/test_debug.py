@@ -187,8 +187,13 @@ def test_the_hash_table_of_a_key_has_figures(server: Shardis) -> None:
                 plain,
             )
             reply = client.call("DEBUG", "HTSTATS-KEY", key, "full")
-            chains = re.findall(rb"   (\d+): (\d+) \(", reply)
-            assert sum(int(length) * int(count) for length, count in chains) == 1001
+            chains = {int(n): int(count) for n, count in re.findall(rb"   (\d+): (\d+) \(", reply)}
+            used, longest = map(int, re.findall(rb"(?:slots|max chain length): (\d+)", reply))
+            # As in Redis, the distribution leaves out chains of 49 or more.
+            unlisted = used - sum(count for length, count in chains.items() if length)
+            missing = 1001 - sum(length * count for length, count in chains.items())
+            assert (unlisted > 0) == (longest >= 49)
+            assert 49 * unlisted <= missing <= longest * unlisted
         client.call("SET", "string", "v")
         client.call("RPUSH", "list", "v")
         client.call("SADD", "intset", 1)
