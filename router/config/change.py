@@ -18,6 +18,7 @@ class Change:
     values: ConfigValues  # the new values, which steps may adjust or add to
     in_exec: bool = False  # the client is running an EXEC
     keeps_users: bool = False  # `requirepass` does not change the default user's password
+    is_partial: bool = False  # the rest of its CONFIG SET follows in another change
 
 
 type Step = Callable[[Change], None]

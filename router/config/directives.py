@@ -87,6 +87,7 @@ class Mark(Flag):
     LOCAL = auto()  # CONFIG SET changes it on one server
     OVERRIDABLE = auto()  # shared, but a server that is cut off from its group may change it
     COMPARED = auto()  # not shared, but a difference within a group is reported as drift
+    IRREVERSIBLE = auto()  # a rollback would not undo its effects, such as evictions or logins
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +113,7 @@ IMMUTABLE: Final = Mark.IMMUTABLE
 SHARED: Final = Mark.SHARED
 LOCAL: Final = Mark.LOCAL
 HIDDEN: Final = Mark.HIDDEN
+IRREVERSIBLE: Final = Mark.IRREVERSIBLE
 OWN_SECRET: Final = Mark.SENSITIVE | Mark.HIDDEN
 """For a secret that Redis lacks. Tools that publish CONFIG GET * redact only Redis's names."""
 YES_NO_LOCAL: Final = Choice(("no", "yes", "local"))
@@ -146,7 +148,7 @@ REDIS_72: Final = (
     #: Permissions of the Unix socket, in octal.
     Directive("unixsocketperm", Integer(0, 0o777, octal=True, unsigned=True), "0", IMMUTABLE),
     #: Disconnect clients that are idle for this many seconds; 0 disables the timeout.
-    Directive("timeout", Integer(), "0", SHARED),
+    Directive("timeout", Integer(), "0", SHARED | IRREVERSIBLE),
     #: TCP keepalive interval, in seconds.
     Directive("tcp-keepalive", Integer(), "300", SHARED),
     #: Firewall mark (`SO_MARK`) for the listening sockets.
@@ -278,11 +280,13 @@ REDIS_72: Final = (
     Directive("io-threads-do-reads", Bool(), "no", IMMUTABLE, no_effect=harmless(NOT_NEEDED)),
     #: ## Security
     #: The password of the default user.
-    Directive("requirepass", Text(unset=True, binary=True), "", SHARED | Mark.SENSITIVE),
+    Directive(
+        "requirepass", Text(unset=True, binary=True), "", SHARED | IRREVERSIBLE | Mark.SENSITIVE
+    ),
     #: Path of the ACL users file.
     Directive("aclfile", Text(), "", IMMUTABLE),
     #: Maximum number of `ACL LOG` entries.
-    Directive("acllog-max-len", COUNT, "128", SHARED),
+    Directive("acllog-max-len", COUNT, "128", SHARED | IRREVERSIBLE),
     #: Whether new users may use all channels or none.
     Directive(
         "acl-pubsub-default", Choice(("allchannels", "resetchannels")), "resetchannels", SHARED
@@ -300,25 +304,35 @@ REDIS_72: Final = (
     Directive("maxclients", Integer(1, UINT_MAX, unsigned=True), "10000", SHARED),
     #: Limit on total client memory, above which the largest client is disconnected; 0 means no
     #: limit. Experimental on several shards.
-    Directive("maxmemory-clients", Integer(-100, LONG_MAX, memory=True, percent=True), "0", SHARED),
+    Directive(
+        "maxmemory-clients",
+        Integer(-100, LONG_MAX, memory=True, percent=True),
+        "0",
+        SHARED | IRREVERSIBLE,
+    ),
     #: Maximum unprocessed input per client.
     Directive(
         "client-query-buffer-limit",
         Integer(1 << 20, LONG_MAX, memory=True, unsigned=True),
         "1gb",
-        SHARED,
+        SHARED | IRREVERSIBLE,
     ),
     #: Maximum unsent output before a client is disconnected, per client class.
     Directive(
         "client-output-buffer-limit",
         OutputLimits(),
         "normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60",
-        SHARED,
+        SHARED | IRREVERSIBLE,
     ),
     #: Maximum size of an argument or string value.
     Directive("proto-max-bulk-len", Integer(1 << 20, LONG_MAX, memory=True), "512mb", SHARED),
     #: Maximum number of keys tracked for client-side caching.
-    Directive("tracking-table-max-keys", Integer(0, LONG_MAX, unsigned=True), "1000000", SHARED),
+    Directive(
+        "tracking-table-max-keys",
+        Integer(0, LONG_MAX, unsigned=True),
+        "1000000",
+        SHARED | IRREVERSIBLE,
+    ),
     #: Classes of keyspace events to publish.
     Directive("notify-keyspace-events", Events(), "", SHARED),
     #: ## Snapshots
@@ -447,11 +461,11 @@ REDIS_72: Final = (
         "repl-backlog-size",
         Integer(1, LONG_MAX, memory=True),
         "1mb",
-        SHARED,
+        SHARED | IRREVERSIBLE,
         clamp=(BACKLOG_BYTES_MIN, LONG_MAX),
     ),
     #: Seconds to keep the backlog after the last replica disconnects.
-    Directive("repl-backlog-ttl", COUNT, "3600", SHARED),
+    Directive("repl-backlog-ttl", COUNT, "3600", SHARED | IRREVERSIBLE),
     #: Minimum number of healthy replicas required to accept writes.
     Directive(
         "min-replicas-to-write",
@@ -533,10 +547,17 @@ REDIS_72: Final = (
     ),
     #: ## Memory
     #: Memory limit for the data of all shards combined; 0 means no limit.
-    Directive("maxmemory", Integer(0, ULONG_MAX, memory=True, unsigned=True), "0", SHARED),
+    Directive(
+        "maxmemory", Integer(0, ULONG_MAX, memory=True, unsigned=True), "0", SHARED | IRREVERSIBLE
+    ),
     #: Eviction policy at the memory limit: one of Redis's, or
     #: [`allkeys-density` or `volatile-density`](../guide/cache.md#choose-a-policy).
-    Directive("maxmemory-policy", Choice(REDIS_POLICIES, own=OWN_POLICIES), NO_EVICTION, SHARED),
+    Directive(
+        "maxmemory-policy",
+        Choice(REDIS_POLICIES, own=OWN_POLICIES),
+        NO_EVICTION,
+        SHARED | IRREVERSIBLE,
+    ),
     #: Number of keys sampled per eviction. `CONFIG SET` accepts at most 64.
     Directive("maxmemory-samples", Integer(1), "5", SHARED),
     #: How long eviction may delay a command, on a scale from 0 to 100.
@@ -657,7 +678,7 @@ REDIS_72: Final = (
     #: Slow log threshold, in microseconds; -1 disables the slow log.
     Directive("slowlog-log-slower-than", Integer(-1, LONG_MAX), "10000", SHARED),
     #: Maximum number of slow log entries.
-    Directive("slowlog-max-len", COUNT, "128", SHARED),
+    Directive("slowlog-max-len", COUNT, "128", SHARED | IRREVERSIBLE),
     #: Latency monitor threshold, in milliseconds; 0 disables the monitor.
     Directive("latency-monitor-threshold", COUNT, "0", SHARED),
     #: Record a latency histogram for each command.
@@ -832,7 +853,7 @@ OWN: Final = (
     #: ## Timers
     #: Milliseconds after which a script is
     #: [stopped and rolled back](../develop/scripts.md#slow-scripts). 0 means no limit.
-    Directive("script-time-limit", Integer(), "0", SHARED),
+    Directive("script-time-limit", Integer(), "0", SHARED | IRREVERSIBLE),
     #: ## Append-only file
     #: Whether `WAITAOF 1` starts an fsync, or waits for the next regular one as in Redis.
     Directive("waitaof-forces-fsync", Bool(), "yes", SHARED),
@@ -894,16 +915,16 @@ OWN: Final = (
     Directive("transit-memory-budget", Integer(0, LONG_MAX, memory=True), "0", SHARED),
     #: The [memory that the whole server may use](memory.md), if no cgroup shows it. The server
     #: keeps within it as in a container of that size.
-    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0", LOCAL),
+    Directive("memory-limit", Integer(0, LONG_MAX, memory=True), "0", LOCAL | IRREVERSIBLE),
     #: Shrink the cache, slow down or drop clients and copies, and refuse writes
     #: [when memory runs out](memory.md#when-memory-runs-out).
-    Directive("memory-protection", Bool(), "yes", LOCAL),
+    Directive("memory-protection", Bool(), "yes", LOCAL | IRREVERSIBLE),
     #: Unless `maxmemory` is set,
     #: [derive it from the container's limit](../guide/cache.md#let-the-container-set-the-limit).
-    Directive("maxmemory-auto", Bool(), "no", SHARED),
+    Directive("maxmemory-auto", Bool(), "no", SHARED | IRREVERSIBLE),
     #: A policy and the
     #: [only databases that it evicts from](../guide/cache.md#a-cache-beside-a-job-queue).
-    Directive("cache-databases", CacheDatabases(), "", SHARED),
+    Directive("cache-databases", CacheDatabases(), "", SHARED | IRREVERSIBLE),
     #: Keep strings of 256 bytes to 1 MB [compressed in memory](compression.md).
     Directive("compress-strings", Bool(), "no", SHARED),
     #: [Keep keys with a common prefix in one slot](../develop/key-groups.md), as if they had a hash

@@ -74,7 +74,8 @@ class AutoMaxmemory:
 
     def configure(self, change: Change) -> None:
         """Add `maxmemory` to a committed CONFIG SET, if that has changed the advice."""
-        change.values.update(self.resolve(change.values))
+        if not change.is_partial:
+            change.values.update(self.resolve(change.values))
 
     def resolve(self, changes: ConfigValues) -> ConfigValues:
         """Update `maxmemory` after `changes` were committed. Return it if it had to change."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -19,7 +20,7 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
 from router.config.change import Change, Order
-from router.config.directives import lookup
+from router.config.directives import BY_NAME, IRREVERSIBLE, lookup
 from router.config.scopes import SHARED
 from router.config.sizing import AUTO, asks_for_auto
 from router.config.values import names_in
@@ -227,33 +228,44 @@ class Configurator:
     async def _change(
         self, changes: ConfigValues, in_exec: bool, keeps_users: bool = False
     ) -> None:
-        """Apply checked `changes`, all or none. Raises SetError."""
+        """Apply checked `changes`, all or none. Raises SetError.
+
+        A resize or a new AOF can only fail after the commit. So the directives that a rollback
+        would not undo wait until those have succeeded.
+        """
         before = {name: self._setting(name) for name in names_in(changes)}
-        login = self.acl.default.definition()
+        was_auto = self.reshaper.active
+        may_fail_late = "shards" in changes or changes.get("appendonly")
+        late = {name for name in before if may_fail_late and IRREVERSIBLE in BY_NAME[name].marks}
+        first, last = _only(changes, before.keys() - late), _only(changes, late)
         try:
-            await self.order.apply(Change(changes, in_exec, keeps_users))
+            await self.order.apply(Change(first, in_exec, keeps_users, is_partial=bool(last)))
+            if last:
+                await self.order.apply(Change(last, in_exec, keeps_users))
         except SetError:
-            # A resize or a new AOF can only fail after the commit.
-            await self._roll_back(before, in_exec)
-            if "requirepass" in changes and not keeps_users:
-                await self.users.restore_passwords(self.acl, login)
+            old = {name for name, value in before.items() if value != self._setting(name)}
+            await self._roll_back(_only(before, old), in_exec)
+            if was_auto != self.reshaper.active:
+                await self._roll_back({"shards": AUTO if was_auto else before["shards"]}, in_exec)
             raise
 
     def _setting(self, name: DirectiveName) -> Any:
         """Return the value that CONFIG SET would need to bring back the present state."""
-        if name == "shards":  # its default of 0 would ask for a fixed count
-            return AUTO if self.reshaper.active else self.config["shards"]
-        return self.config.requested(name)
+        # The default for `shards` is 0, which would ask for another count.
+        return self.config[name] if name == "shards" else self.config.requested(name)
 
-    async def _roll_back(self, before: dict[DirectiveName, Any], in_exec: bool) -> None:
-        old = {name: x for name, x in before.items() if x != self._setting(name)}
+    async def _roll_back(self, old: Mapping[str, object], in_exec: bool) -> None:
         if old:
-            change = Change(cast("ConfigValues", old), in_exec, keeps_users=True)
+            change = Change(cast("ConfigValues", old), in_exec)
             try:
                 self.order.check(change)
                 await self.order.apply(change)
             except SetError as error:
                 logger.warning("Cannot roll back a failed CONFIG SET: %s", error)
+
+
+def _only(values: Mapping[Any, object], names: Container[str]) -> ConfigValues:
+    return cast("ConfigValues", {name: x for name, x in values.items() if name in names})
 
 
 def _names_shards(pairs: list[tuple[bytes, bytes]]) -> bool:

@@ -687,7 +687,19 @@ def test_a_config_set_whose_aof_fails_changes_nothing_else(tmp_path: Path, fault
             assert other.call("AUTH", "old") == b"+OK\r\n"
 
 
-@pytest.mark.parametrize("count", ["auto", "1"])
+def test_a_config_set_whose_aof_fails_evicts_nothing(tmp_path: Path, faults: Path) -> None:
+    faults.write_text(f"open {errno.EROFS} appendonlydir\n")
+    with started(ours(tmp_path)) as server, server.client() as client:
+        assert client.call("DEBUG", "POPULATE", 5000, "key", 1000) == b"+OK\r\n"
+        setting = "maxmemory", "2mb", "maxmemory-policy", "allkeys-lru", "appendonly", "yes"
+        assert b"Unable to turn on AOF" in client.call("CONFIG", "SET", *setting)
+        assert client.call("DBSIZE") == b":5000\r\n"
+        faults.unlink()
+        assert client.call("CONFIG", "SET", *setting) == b"+OK\r\n"
+        until(lambda: int(client.call("DBSIZE")[1:]) < 2500)
+
+
+@pytest.mark.parametrize("count", ["auto", "1", "2"])
 def test_a_config_set_whose_aof_fails_keeps_the_default_shape(
     tmp_path: Path, faults: Path, count: str
 ) -> None:
