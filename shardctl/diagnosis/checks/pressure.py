@@ -59,7 +59,7 @@ def pressure(reading: Reading) -> Iterator[Finding]:
             "Raise memory-limit, or lower maxmemory. Otherwise the kernel may kill the server.",
             Level.CRITICAL,
         )
-    elif step:
+    elif step > _resting_step(reading):
         is_refusing = reading.count("mem_refusing_writes")
         effect = "writes get OOM" if is_refusing else EFFECTS[min(step, len(EFFECTS))]
         cause, remedy = _cause(reading)
@@ -79,6 +79,11 @@ def pressure(reading: Reading) -> Iterator[Finding]:
     for holder, (name, remedy) in HOLDERS.items():
         if reading.increase(f"mem_drops_{holder}"):
             yield risk(f"The server has just dropped {name} to free memory.", remedy)
+
+
+def _resting_step(reading: Reading) -> int:
+    """Return the step that needs no action. A small container leaves a full cache at step 1."""
+    return int(reading.info.get("maxmemory_policy", "").startswith("allkeys"))
 
 
 def _cause(reading: Reading) -> tuple[str, str]:

@@ -33,6 +33,8 @@ def found(name, figures, **settings):
         ("undersized", "maxmemory:1000 used_memory:1100", None),
         ("pressure", f"{SHORT} mem_pressure_level:0 mem_held_clients:{MB}", None),
         ("pressure", f"{SHORT} mem_pressure_level:1", Level.ADVICE),
+        ("pressure", f"{SHORT} mem_pressure_level:1 maxmemory_policy:allkeys-lru", None),
+        ("pressure", f"{SHORT} mem_pressure_level:2 maxmemory_policy:allkeys-lru", Level.WARNING),
         ("pressure", f"{SHORT} mem_pressure_level:2", Level.WARNING),
         ("pressure", f"{SHORT} mem_pressure_level:3", Level.CRITICAL),
         ("pressure", f"{SHORT} mem_keys_exceed_limit:1", Level.CRITICAL),
