@@ -14,6 +14,7 @@ from tests.support.patience import until
 from tests.support.processes import stopped
 from tests.support.replicas import OK, await_info, call, crash, info, pid_of, running
 from tests.support.resp_client import bulk, encode
+from tests.support.shardctl import shardctl
 
 pytestmark = pytest.mark.long
 TRANSFER = [("MULTI",), ("DECRBY", "a", 30), ("INCRBY", "b", 30), ("EXEC",)]
@@ -239,6 +240,24 @@ def test_an_aof_that_was_turned_off_is_loaded_while_it_is_the_newest(shards, the
         for _ in range(2):
             reload(server)
             assert balances(server) == expected
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 3), (2, 1)])
+@pytest.mark.parametrize("saves", [False, True])
+def test_an_aof_that_was_turned_off_before_a_resize_is_not_lost(before, after, saves):
+    with running("--appendonly", "yes", shards=before) as server:
+        transfer(server)
+        assert call(server, "CONFIG", "SET", "appendonly", "no") == OK
+        assert shardctl(server, "shards", "add" if after > before else "remove", 1).returncode == 0
+        if saves:
+            assert call(server, "SAVE") == OK
+            reload(server)
+        else:
+            os.kill(pid_of(server, "shard0"), signal.SIGKILL)
+            assert until(server.process.poll) == 1
+            assert "so that the next start loads it" in server.log(5)
+            server.start()
+        assert balances(server) == [70, 30]
 
 
 def test_an_aof_that_a_restart_would_not_load_stays_unused():

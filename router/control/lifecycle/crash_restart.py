@@ -8,13 +8,15 @@ half of a transaction. They would not notice either, because their connections w
    snapshot, or recover their AOFs together.
 3. The workers start. They reply with LOADING until every shard is ready.
 
-The router stays, and with it the listening sockets and the users and settings from run time.
+The router stays, and with it the listening sockets and the users and settings from run time. It
+exits instead if the newest data is an AOF from before a resize, which only a start can load.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import os
 import time
 from dataclasses import dataclass
 from typing import Final
@@ -28,6 +30,10 @@ from router.control.supervisor.plan import new_run_id
 from router.control.supervisor.supervisor import SHORT_LOAD_SECONDS, Supervisor
 
 POLL_SECONDS: Final = 0.01
+NEEDS_START: Final = (
+    "The newest data is in the AOF that was turned off, and slots have moved since. Exiting, so "
+    "that the next start loads it."
+)
 
 
 @dataclass(eq=False, repr=False)
@@ -45,17 +51,20 @@ class CrashRestart:
             gate.clear()
         plan.run_id = new_run_id()
         plan.snapshots.clear()  # a planned restart's file is newer than the other shards' files
-        self._rewriter.prepare_reload()
+        can_reload = self._rewriter.prepare_reload()
         for child in supervisor.everyone:
             child.retires = child.process is not None
         supervisor.kill_child(*supervisor.everyone)
-        supervisor.spawn(self._restart())
+        supervisor.spawn(self._restart(can_reload))
 
-    async def _restart(self) -> None:
+    async def _restart(self, can_reload: bool) -> None:
         supervisor = self._supervisor
         await asyncio.gather(*map(supervisor.end_child, supervisor.everyone))
         await supervisor.settlement.over()
         await DATA_DISK.drain()
+        if not can_reload:
+            logger.critical(NEEDS_START)
+            os._exit(1)
         supervisor.forget_transactions()
         supervisor.may_start[Role.SHARD].set()
         if not await self._await_shards(SHORT_LOAD_SECONDS):

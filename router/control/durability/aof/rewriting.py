@@ -96,6 +96,7 @@ class EndedAof(NamedTuple):
 
     path: Path
     time: float
+    shards: int  # their number then
     slots: list[object]  # the slot map then
 
 
@@ -178,24 +179,29 @@ class Rewriter:
         for index, path in self.respawns.pinned.items():
             self.respawns.pinned[index] = rename(path)
 
-    def prepare_reload(self) -> None:
-        """Make sure that all shards will load the same kind of file, as they restart together."""
+    def prepare_reload(self) -> bool:
+        """Make sure that all shards will load the same kind of file, as they restart together.
+
+        Return False if only a new start can load the newest data, because it has another shape.
+        """
         self.respawns.pinned.clear()
         if not self.has_base:
             self._require_new_base()  # the first rewrite must not end between two shards' starts
-        if (ended := self._ended) and self._is_newest(ended):
-            shards = self._supervisor.joined_shards
-            self.respawns.pinned |= {shard.index: ended.path for shard in shards}
+        if not (ended := self._ended) or not self._is_newest(ended):
+            return True
+        shards = self._supervisor.joined_shards
+        self.respawns.pinned |= {shard.index: ended.path for shard in shards}
+        return (len(shards), list(self._supervisor.plan.slots)) == (ended.shards, ended.slots)
 
     def _is_newest(self, ended: EndedAof) -> bool:
-        """Whether an AOF that was turned off is what a restart would load, and fits the shards."""
+        """Whether an AOF that was turned off is what a restart would load."""
         plan, folder = self._supervisor.plan, self._config["appenddirname"]
         is_replaced = (self.is_on and self.has_base) or self._saver.snapshot_time > ended.time
-        if is_replaced or not self.place.is_on_at_start or list(plan.slots) != ended.slots:
+        if is_replaced or not self.place.is_on_at_start:
             return False
         try:
-            for shard in self._supervisor.joined_shards:
-                directory = log_layout.log_directory(ended.path, folder, shard.index, plan.shards)
+            for index in range(ended.shards):
+                directory = log_layout.log_directory(ended.path, folder, index, plan.shards)
                 if not manifests.read(directory, self._config["appendfilename"]).base:
                     return False  # someone has deleted it
         except OSError, manifests.ManifestError:
@@ -585,7 +591,8 @@ class Rewriter:
             return
         self._switched += 1
         if self.has_base:
-            self._ended = EndedAof(self.place.path, time.time(), list(self._supervisor.plan.slots))
+            shards, slots = len(self._supervisor.joined_shards), list(self._supervisor.plan.slots)
+            self._ended = EndedAof(self.place.path, time.time(), shards, slots)
             self.respawns.pin(self._supervisor.shards, self.place.path)
         self.place.leave(is_whole=self.has_base)
         self.has_base = True
