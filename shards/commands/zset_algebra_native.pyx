@@ -10,6 +10,7 @@ from libc.stdlib cimport calloc, free, malloc, qsort
 from libc.string cimport memcmp, memcpy, memset
 
 from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
+from protocol.envelope cimport RUN_INTERNAL
 from protocol.native cimport compare_bytes, fatal, out_of_memory, unlikely
 from protocol.numbers cimport parse_double
 from protocol.reply cimport reply_header, reply_integer
@@ -59,6 +60,7 @@ cdef enum Aggregate:
 
 cdef struct Source:             # a sorted set, a set whose scores are all 1, or a missing key
     uint64_t length
+    int64_t full_length         # more than `length` if another shard has trimmed it
     uint32_t position           # among the arguments
     double weight
     bint is_set
@@ -167,8 +169,8 @@ cdef int by_size(const void *left, const void *right) noexcept nogil:
     """Redis adds up scores in this order, which affects rounding."""
     cdef const Source *a = <const Source *>left
     cdef const Source *b = <const Source *>right
-    if a.length != b.length:
-        return -1 if a.length < b.length else 1
+    if a.full_length != b.full_length:
+        return -1 if a.full_length < b.full_length else 1
     return (a.position > b.position) - (a.position < b.position)
 
 
@@ -196,6 +198,21 @@ cdef bint open_sources(Shard *shard, const Arg *names, Query *query, Buffer *out
         else:
             reply_wrong_type(out)
             return False
+        source.full_length = <int64_t>source.length
+    return True
+
+
+cdef bint read_full_lengths(const Shard *shard, const Argv *argv, uint32_t *at, Query *query,
+                            Buffer *out) noexcept nogil:
+    """Read the option that router/worker/commands/reduction adds for trimmed sources, if any."""
+    cdef const Arg *word = &argv.args[at[0]]
+    cdef uint32_t i
+    if (shard.flags & RUN_INTERNAL and argv.argc - at[0] > query.count
+            and is_word(word, b"shardis.lengths", 15)):
+        at[0] += 1 + query.count
+        for i in range(query.count):
+            if not read_integer(word + 1 + i, &query.sources[i].full_length, out):
+                return False
     return True
 
 
@@ -529,8 +546,10 @@ cdef int combine(Shard *shard, const Argv *argv, Buffer *out, Operation operatio
         return fail_syntax(out)
     cdef Source *sources = <Source *>buffer_reserve(&storage, <size_t>count * sizeof(Source))
     cdef Query query = Query(sources, <uint32_t>count, AGGREGATE_SUM, False, 0)
+    cdef uint32_t options = first + query.count
     if (open_sources(shard, &argv.args[first], &query, out)
-            and read_options(argv, first + query.count, operation, stores, &query, out)):
+            and read_full_lengths(shard, argv, &options, &query, out)
+            and read_options(argv, options, operation, stores, &query, out)):
         evaluate(shard, argv, &query, operation, event, out)
     buffer_free(&storage)
     return NATIVE_DONE

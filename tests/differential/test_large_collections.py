@@ -92,3 +92,23 @@ def test_set_algebra_equals_that_of_redis(clients, operation):
     for first, second in zip(SETS * 2, (*SETS[1:], SETS[0], *SETS[3:], *SETS[:3]), strict=True):
         ours, redis = (outcome(client, (first, second)) for client in clients)
         assert ours == redis, (first, second)
+
+
+def test_an_intersection_of_large_sets_adds_its_scores_in_the_order_of_redis(oracle, connect):
+    """Shards trim the large sources, which must not change their order by size."""
+    random, sizes = Random(1), {"time": 6000, "wins": 5000, "kills": 4000, "friends": 200}
+    calls = []
+    for key, size in sizes.items():
+        scores = "0.1", "0.7", "1.3", "2.9", "inf" if key == "wins" else "0.3"
+        members = range(0, size * 7, 7) if key == "friends" else range(size)
+        calls.append(["ZADD", key, *(x for at in members for x in (random.choice(scores), at))])
+    for weights in "", "WEIGHTS .1 .2 .3 .4", "WEIGHTS 1 0 1 0", "WEIGHTS 1 0 1 1 AGGREGATE MAX":
+        for keys in map(" ".join, (sizes, reversed(sizes))):
+            calls += [f"ZINTER 4 {keys} {weights} WITHSCORES".split()]
+            calls += [f"ZINTERSTORE out 4 {keys} {weights}".split()]
+            calls += [("ZRANGE", "out", 0, -1, "WITHSCORES")]
+    calls += [
+        ("ZINTER", 2, "time", "wins", *tail) for tail in (["WEIGHTS", 1], ["SHARDIS.LENGTHS", 1, 2])
+    ]
+    with oracle.client() as redis:
+        assert connect().pipeline(calls) == redis.pipeline(calls)

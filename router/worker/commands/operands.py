@@ -246,7 +246,7 @@ async def run_reduced(
     target: bytes | None,
 ) -> bytes:
     transaction, strategy = shards.transaction, sources.strategy
-    call = await sources.gather(home, args)
+    call = await sources.gather(home, args, stores=target is not None)
     if target is None or shards.of(target) == home:
         answer = await execute(shards, command, args, (home, [b"SHARDIS.WITH", b"0", *call]))
         reply, usage, misses = items(answer)

@@ -134,11 +134,11 @@ class Sources:
             count *= SAMPLE_GROWTH
         return False
 
-    async def gather(self, home: int, args: list[bytes]) -> list[bytes]:
+    async def gather(self, home: int, args: list[bytes], *, stores: bool) -> list[bytes]:
         """Copy the source keys to shard `home`, and return the command to run there.
 
         That command is normally `args`. It has fewer keys if a shard has sent several of them
-        merged into one, such as their union.
+        merged into one, such as their union. `stores` says whether it has a destination.
         """
         transaction, operands = self.shards.transaction, self.operands
         remote: dict[int, list[int]] = {}
@@ -163,7 +163,14 @@ class Sources:
         kept = [at for at in range(len(self.keys)) if at not in self.dropped]
         replaced = {key for some in partials.values() for key in some}
         await self._copy((self.keys[at] for at in kept if self.keys[at] not in replaced), home)
-        return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
+        if self.reduction and self.dropped:
+            return self.reduction.final(kept, self.folded)
+        if self.strategy.type == b"zset" and self.strategy.selective is Selection.INTERSECTION:
+            # Scores are added in the order of the untrimmed lengths. Another would round otherwise.
+            end = 2 + stores + len(self.keys)
+            lengths = (b"%d" % operands[key].members for key in self.keys)
+            return [*args[:end], b"SHARDIS.LENGTHS", *lengths, *args[end:]]
+        return args
 
     def settle(self, home: int, misses: int) -> None:
         """Correct the keyspace hit and miss counts after the command, and delete expired sources.
