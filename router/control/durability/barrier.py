@@ -27,7 +27,7 @@ from actors.ipc.messages import Hold, ToChild
 from actors.system.stall_timer import StallTimer
 from router.common.log import logger
 from router.control.clients.client_pause import ClientPause
-from router.control.durability.errors import NotNow, SaveError, ShardDown
+from router.control.durability.errors import NotNow, SaveError, ShardDown, StillRunning
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
@@ -154,7 +154,7 @@ class Barrier:
             while not (await asyncio.wait([future], timeout=POLL_SECONDS))[0]:
                 progress = await self._progress(progress)
                 if stall.has_expired(progress) and not future.done():
-                    raise _not_now(NotNow("timed out waiting for a running command"))
+                    raise _not_now(StillRunning("timed out waiting for a running command"))
             future.result()
         finally:
             _discard(future)

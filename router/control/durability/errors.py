@@ -11,6 +11,10 @@ class NotNow(SaveError):
     """A save failed for a reason other than the disk, such as a slow command or a dead shard."""
 
 
+class StillRunning(NotNow):
+    """A slow command or script has kept the shards from pausing."""
+
+
 class ShardDown(NotNow):
     """A shard has died or is still starting. Retry once it has restarted or become ready."""
 

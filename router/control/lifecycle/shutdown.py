@@ -6,6 +6,7 @@
 4. Set the `begun` event, which makes the server stop.
 
 If step 2 or 3 fails, the server keeps running. With FORCE, it stops even if the save fails.
+A slow command is no failure: the save waits for it, because a service manager asks only once.
 
 With handover-on-sigterm, SIGTERM makes a primary fail over to a replica before these steps.
 """
@@ -25,7 +26,7 @@ from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
-from router.control.durability.errors import SaveError, ShardDown
+from router.control.durability.errors import SaveError, ShardDown, StillRunning
 from router.control.durability.snapshots.saving import Saver
 from router.control.replication.continuity import Continuity
 from router.control.supervisor.tasks import Tasks
@@ -163,6 +164,8 @@ class Shutdown:
                     if not self.begun.is_set():
                         await self._begin_now(flags, may_retry=may_retry)
                 return
+            except StillRunning:
+                logger.warning("Waiting for a running command before the final save.")
             except ShardDown as down:
                 # Wait without the lock, so that a long load does not block SHUTDOWN NOSAVE.
                 may_retry = await self._wait_for(down, flags)
@@ -230,6 +233,8 @@ class Shutdown:
                 self.saved = True
             except SaveError as error:
                 if may_retry and isinstance(error, ShardDown):
+                    raise
+                if isinstance(error, StillRunning) and "force" not in flags:
                     raise
                 if "force" not in flags:
                     logger.warning("Error trying to save the DB, can't exit.")
