@@ -126,7 +126,7 @@ class FullSync:
         unnamed and the path is "".
         """
         settings = self._host.settings
-        if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:
+        if settings["appendonly"] or (settings["rdb-del-sync-files"] and not settings["save"]):
             with tempfile.TemporaryFile(dir=settings["dir"]) as unnamed:
                 yield unnamed, ""
             return

@@ -432,6 +432,19 @@ def test_a_restarted_primary_expires_keys_and_expects_its_replicas() -> None:
         until(lambda: not marker.exists())
 
 
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_promoted_replica_has_its_full_sync_on_disk_before_any_save(redis, shards):
+    with running(*SNAPSHOTS, "--rdb-del-sync-files", "yes", shards=shards) as server:
+        assert call(server, "SET", "old", 1) == call(server, "SAVE") == OK
+        assert call(server, "CONFIG", "SET", "rdb-key-save-delay", 10**8) == OK
+        call(redis, "MSET", "a", 1, "b", 2)
+        follow(server, redis)
+        assert call(server, "REPLICAOF", "NO", "ONE") == OK
+        restart(server, "NOSAVE")
+        assert call(server, "MGET", "a", "b") == encode(1, 2)
+        assert call(server, "EXISTS", "old") == b":0\r\n"
+
+
 def test_directives_decide_what_becomes_of_the_old_data_and_the_sync_file(redis: Server) -> None:
     with running("--rdb-del-sync-files", "yes") as server:
         assert call(server, "SET", "old", 1) == call(server, "SAVE") == OK
