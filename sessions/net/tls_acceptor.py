@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from actors.ipc.pressure import PRESSURE, Level
 from sessions.acl.certificates import log_in_by_certificate
 from sessions.core.session import Session
 from sessions.net.admission import Admission, address_of
@@ -23,6 +24,8 @@ from sessions.net.tls_stream import TlsStream
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 HANDSHAKE_SLICE_SECONDS: Final = 0.002
 """The time slice for handshakes, after which established clients are served again."""
+CONNECTION_BYTES: Final = 50 << 10
+"""About what OpenSSL keeps for a connection, even an idle one."""
 
 logger = logging.getLogger("shardis")
 
@@ -74,6 +77,10 @@ class TlsAcceptor:
         new session, before any command runs. If `refusal` is set, the client instead gets that
         error and is disconnected.
         """
+        if self._is_short_of_memory():
+            self._admission.rejected_connections += 1
+            connection.close()
+            return
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         # Only `primary-port` passes `on_session`. Other clients may use the connections beyond
         # maxclients that are kept for replicas and sentinels (sessions/net/reserve).
@@ -85,6 +92,11 @@ class TlsAcceptor:
         timeout = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self._time_out, handshake)
         self._timeouts[handshake] = timeout
         self._wait(handshake, select.EPOLLIN)
+
+    def _is_short_of_memory(self) -> bool:
+        """Whether to refuse more connections. A few may always come, as for an administrator."""
+        count = self._admission.connections["tls"] + len(self._timeouts)
+        return PRESSURE.poll() >= Level.REFUSE and count * CONNECTION_BYTES >= PRESSURE.unit_bytes
 
     def _wait(self, handshake: Handshake, events: int) -> None:
         handshake.is_queued = False

@@ -1,0 +1,45 @@
+"""Idle TLS connections cannot take a server past its memory limit."""
+
+import contextlib
+
+import pytest
+
+from tests.support.certificates import HAS_OPENSSL, client_context
+from tests.support.memory_peak import MemoryPeak
+from tests.support.patience import until
+from tests.support.resp_client import RespClient, bulk
+
+MB = 1 << 20
+VALUE = bytes(20_000)
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.fresh_interpreter,
+    pytest.mark.usefixtures("ours_only"),
+    pytest.mark.skipif(not HAS_OPENSSL, reason="no openssl command to make certificates with"),
+]
+
+
+def test_new_connections_are_refused_only_while_memory_is_short(own_server):
+    server = own_server(shards=1, workers=1, transport="tls", extra=("--memory-limit", "128mb"))
+    context = client_context()
+
+    def connect(stack):
+        with contextlib.suppress(OSError):
+            client = stack.enter_context(RespClient(server.tls_port, tls=context))
+            assert client.call("GET", 0) == bulk(VALUE)
+            return client
+        return None
+
+    with RespClient(server.port) as plain, MemoryPeak(server.pid) as memory:
+        assert set(plain.pipeline(("SET", n, VALUE) for n in range(700))) == {b"+OK\r\n"}
+        with contextlib.ExitStack() as stack:
+            clients = []
+            while len(clients) < 950 and (client := connect(stack)):
+                clients.append(client)
+            assert 300 < len(clients) < 950
+            assert {client.call("PING") for client in clients} == {b"+PONG\r\n"}
+            assert memory.peak_bytes() < 124 * MB
+        with contextlib.ExitStack() as stack:
+            until(lambda: connect(stack))
+        until(lambda: plain.call("SET", "after", 1) == b"+OK\r\n", 30)
