@@ -244,7 +244,7 @@ cdef class ZsetLoops:
             hash = dict_hash(self.zset.members, text, MEMBER_BYTES)
             if not zset_find(self.zset, hash, text, MEMBER_BYTES, &cursor):
                 zset_insert(&self.pool, self.zset, hash,
-                            <double>(i if ascending else draw(&state)), text, MEMBER_BYTES)
+                            <double>(i if ascending else draw(&state)), text, MEMBER_BYTES, False)
             if timed:
                 self.timer.leave()
         return self.timer.stop(self.members.count)

@@ -1,9 +1,9 @@
 """Keeps the load of a shard's data within the server's memory limit.
 
-Without this, the kernel would kill every start on data that does not fit, and log no cause. A cache
-that loads a snapshot evicts by its policy instead. An AOF's load can only defragment, because its
-commands depend on the keys before them, and a replica must hold all of its primary's keys. If that
-is not enough, the start fails.
+Without this, the kernel would kill every start on data that does not fit, and log no cause. A load
+first defragments. If that is not enough, a cache that loads a snapshot evicts by its policy. Any
+other start fails, because an AOF's commands depend on the keys before them, and a replica must hold
+all of its primary's keys.
 """
 
 from __future__ import annotations
@@ -126,11 +126,11 @@ class LoadRoom:
         missing = wanted + (unforked + starting) * WORKER_BYTES - free
         if missing <= 0:
             self._full_bytes, self._kept_bytes = 0, container.UNLIMITED_BYTES
-        elif self._from_aof:
-            # The deletions in an AOF leave gaps, which the server that wrote it has returned.
+        elif not self._full_bytes:
+            # Growing values and an AOF's deletions leave gaps, which a running server has returned.
             self._reclaiming = self._reclaiming or self._reclaimer.steps_now(CACHE_UNIT_BYTES_MIN)
             self._reclaim()
-        elif self._full_bytes or not self._obstacle():
+        if missing > 0 and not self._reclaiming and (self._full_bytes or not self._obstacle()):
             self._full_bytes = self._full_bytes or self._keyspace.used_memory
             # Evicted keys return no pages, but leave gaps that the next keys fill.
             self._kept_bytes = min(self._kept_bytes, self._full_bytes - missing // shards)

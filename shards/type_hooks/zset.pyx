@@ -39,11 +39,11 @@ from shards.types.listpack cimport (
 from shards.types.scoreleaf cimport Leaf, leaf_member, leaf_score
 from shards.types.scoretree cimport (
     Zset, ZsetCursor, zcursor_member, zcursor_next, zcursor_score, zset_check, zset_count,
-    zset_find, zset_insert, zset_leaves, zset_remove, zset_seek_rank, zset_update,
+    zset_find, zset_insert, zset_leaves, zset_remove, zset_seek_rank, zset_trim, zset_update,
 )
 from shards.types.zset cimport (
-    ADD_INSERTED, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_expect, sorted_item,
-    sorted_new, sorted_seek_rank, sorted_step, zset_hooks,
+    ADD_INSERTED, ADD_MORE_FOLLOW, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_expect,
+    sorted_item, sorted_new, sorted_seek_rank, sorted_step, zset_hooks,
 )
 from shards.views.zset cimport sorted_of
 
@@ -129,11 +129,13 @@ cdef void add_scored(SortedSet *set, bint binary, Reader *reader, uint64_t *left
         if score != score:
             reader.failed = True
         if not reader.failed and stores_member(reader, &member) and sorted_add(
-                set, 0, score, <const char *>member.data, member.n,
+                set, ADD_MORE_FOLLOW, score, <const char *>member.data, member.n,
                 &result) != ADD_INSERTED:
             reader.failed = True
         text_free(&member)
         left[0] -= 1
+    if set.encoding != ENCODING_LISTPACK:
+        zset_trim(set.pool, <Zset *>set.value)
 
 
 cdef bint decode_zset(Store *store, uint32_t database, bint binary, Reader *reader,
@@ -337,7 +339,7 @@ cdef void revert_edit(Store *store, const Key *key, Entry *entry,
         if exists:
             zset_remove(pool, zset, &cursor)
     elif not exists:
-        zset_insert(pool, zset, hash, score, name, record.name_length)
+        zset_insert(pool, zset, hash, score, name, record.name_length, False)
     else:
         zset_update(pool, zset, hash, &cursor, score)
 

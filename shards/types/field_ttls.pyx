@@ -103,7 +103,7 @@ cdef void tree_set_deadline(Pool *pool, Zset *tree, const char *name, size_t n,
     cdef ZsetCursor cursor
     if not zset_find(tree, hash, name, n, &cursor):
         if deadline:
-            zset_insert(pool, tree, hash, <double>deadline, name, n)
+            zset_insert(pool, tree, hash, <double>deadline, name, n, False)
     elif deadline == 0:
         zset_remove(pool, tree, &cursor)
     elif zcursor_score(&cursor) != <double>deadline:

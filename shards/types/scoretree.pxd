@@ -88,9 +88,12 @@ cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil
 cdef void zset_fill(Pool *pool, Zset *zset, const Scored *members, size_t count) noexcept nogil
 
 # All O(log n). The hash is dict_hash(zset.members, member, n).
-# A member that is not there, which is not checked.
+# A member that is not there, which is not checked. With `more_follow`, a leaf at either end grows
+# to its full size at once, because many small steps leave gaps in the heap. Call zset_trim later.
 cdef void zset_insert(Pool *pool, Zset *zset, uint64_t hash, double score, const char *member,
-                      size_t n) noexcept nogil
+                      size_t n, bint more_follow) noexcept nogil
+# Free the spare room of the leaves at the ends. No snapshot may be reading the set. O(1)
+cdef void zset_trim(Pool *pool, Zset *zset) noexcept nogil
 cdef void zset_update(Pool *pool, Zset *zset, uint64_t hash, const ZsetCursor *cursor,
                       double score) noexcept nogil
 cdef void zset_remove(Pool *pool, Zset *zset, const ZsetCursor *cursor) noexcept nogil

@@ -542,12 +542,22 @@ cdef void zset_append(Pool *pool, Zset *zset, double score, const char *member,
     zset.bytes += pool.bytes - before
 
 
-cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil:
+cdef void zset_trim(Pool *pool, Zset *zset) noexcept nogil:
     cdef uint64_t before = pool.bytes
-    cdef Leaf *last = zset.leaves[zset.last]
+    cdef Leaf *leaf
+    cdef uint32_t i
+    for i in range(1 if zset.first == zset.last else 2):
+        leaf = zset.leaves[zset.last if i else zset.first]
+        zset.leaves[leaf.id] = leaf_part(pool, leaf, 0, leaf.count)
+        pool_free(pool, leaf)
+    zset.bytes += pool.bytes - before
+
+
+cdef void zset_index(Pool *pool, Zset *zset) noexcept nogil:
+    zset_trim(pool, zset)
+    cdef uint64_t before = pool.bytes
+    cdef const Leaf *last = zset.leaves[zset.last]
     cdef size_t count = members_before(zset.root, zset.root.count) if zset.height else last.count
-    zset.leaves[zset.last] = leaf_part(pool, last, 0, last.count)
-    pool_free(pool, last)
     names_add_all(pool, zset.members, zset.leaves, zset.leaves[zset.first], NULL, count)
     zset.bytes += pool.bytes - before
 
@@ -585,7 +595,7 @@ cdef void zset_fill(Pool *pool, Zset *zset, const Scored *members, size_t count)
 
 
 cdef void zset_insert(Pool *pool, Zset *zset, uint64_t hash, double score, const char *member,
-                      size_t n) noexcept nogil:
+                      size_t n, bint more_follow) noexcept nogil:
     cdef Key key = Key(score, member, n)
     cdef const Leaf *last = zset.leaves[zset.last]
     cdef Record record
@@ -600,7 +610,7 @@ cdef void zset_insert(Pool *pool, Zset *zset, uint64_t hash, double score, const
         find_leaf(zset, &key, 0, &path)
     record_new(pool, &record, score, name_tag(hash), member, n)
     find_place(zset, &key, &path)
-    insert_at(pool, zset, &path, &record, False)
+    insert_at(pool, zset, &path, &record, more_follow and path.leaf in (zset.first, zset.last))
     names_add(pool, zset.members, zset.leaves, hash, path.leaf)
     split_if_full(pool, zset, &path)
     zset.bytes += pool.bytes - before

@@ -55,6 +55,7 @@ cdef enum AddFlag:
     ADD_XX = 4                  # only members that are there
     ADD_GT = 8                  # of those that are there, only to a greater score
     ADD_LT = 16
+    ADD_MORE_FOLLOW = 32        # see zset_insert
 
 cdef enum Added:
     ADD_REFUSED = 0             # by NX, XX, GT or LT

@@ -363,7 +363,7 @@ cdef Added sorted_add(SortedSet *set, int flags, double score, const char *membe
     if flags & ADD_XX:
         return ADD_REFUSED
     result[0] = score
-    zset_insert(set.pool, zset, hash, score, member, n)
+    zset_insert(set.pool, zset, hash, score, member, n, flags & ADD_MORE_FOLLOW)
     return ADD_INSERTED
 
 

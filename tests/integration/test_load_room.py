@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import struct
 from random import Random
 
 import pytest
@@ -124,6 +125,22 @@ def test_the_gaps_that_an_aof_leaves_do_not_end_the_start(tmp_path, shards):
             assert shardctl(server, "restart", "shard", 0).returncode == 0
             assert size(server) == len(small) - 4500 * 36
         assert peak.peak_bytes() < 256 * MB, peak.moment
+
+
+@pytest.mark.parametrize("members", [253, 1000])
+def test_sorted_sets_take_no_more_memory_to_load_than_they_keep(tmp_path, members):
+    times = reversed(range(1_700_000_000_000, 1_700_000_000_000 + members * 977, 977))
+    items = (WRITER.length(113) + b"%-113d" % at + struct.pack("<d", at) for at in times)
+    keys, rest = 500_000 // members, WRITER.length(members) + b"".join(items)
+    (tmp_path / "dump.rdb").write_bytes(file(11, *(b"\5\6%06d" % n + rest for n in range(keys))))
+    peaks = []
+    for name in "empty.rdb", "dump.rdb":
+        with started(ours(tmp_path, "--dbfilename", name, workers=1)) as server:
+            with MemoryPeak(server.pid) as peak:
+                used = int(info(server, "memory")["used_memory"])
+            peaks.append(peak.peak_bytes() - used * 1.1)
+    assert used > 60 * MB
+    assert peaks[1] < peaks[0] + 2 * MB
 
 
 def test_a_replica_that_resumes_loses_the_same_keys(tmp_path):

@@ -14,7 +14,7 @@ from shards.types.scoretree cimport (
     zset_count_range, zset_fill, zset_find, zset_footprint, zset_free, zset_index, zset_insert,
     zset_is_above, zset_is_below, zset_new, zset_rank, zset_relocate, zset_remove,
     zset_remove_range, zset_remove_ranks, zset_rules_default, zset_scan, zset_seek_first,
-    zset_seek_last, zset_seek_range, zset_seek_rank, zset_update,
+    zset_seek_last, zset_seek_range, zset_seek_rank, zset_trim, zset_update,
 )
 
 
@@ -137,15 +137,18 @@ cdef class ZsetProbe:
         """Move some of its allocations, and return the next step or 0."""
         return zset_relocate(&self.pool, &self.zset, step, move, NULL)
 
-    def set(self, bytes member not None, double score):
+    def set(self, bytes member not None, double score, bint more_follow=False):
         """Insert or give another score; True if it was not there."""
         cdef uint64_t hash = dict_hash(self.zset.members, member, len(member))
         cdef ZsetCursor cursor
         if self.find(member, &cursor):
             zset_update(&self.pool, self.zset, hash, &cursor, score)
             return False
-        zset_insert(&self.pool, self.zset, hash, score, member, len(member))
+        zset_insert(&self.pool, self.zset, hash, score, member, len(member), more_follow)
         return True
+
+    def trim(self):
+        zset_trim(&self.pool, self.zset)
 
     def remove(self, bytes member not None):
         """True if it was there."""

@@ -79,16 +79,20 @@ class ZsetMachine(RuleBasedStateMachine):
             del self.model[member]
             self.stable.discard(member)
 
-    @rule(member=members, score=scores)
-    def set(self, member: bytes, score: float) -> None:
+    @rule(member=members, score=scores, more_follow=st.booleans())
+    def set(self, member: bytes, score: float, more_follow: bool = False) -> None:
         score = 1.0 if self.one_score else score
-        assert self.zset.set(member, score) == (member not in self.model)
+        assert self.zset.set(member, score, more_follow) == (member not in self.model)
         self.model[member] = score
 
     @rule(start=st.integers(0, 100), count=st.integers(1, 40), step=st.integers(-2, 2))
     def set_many(self, start: int, count: int, step: int) -> None:
         for n in range(start, start + count):
-            self.set(b"many:%d" % n, float(n * step))
+            self.set(b"many:%d" % n, float(n * step), start % 2 == 1)
+
+    @rule()
+    def trim(self) -> None:
+        self.zset.trim()
 
     @rule(member=members)
     def look_up(self, member: bytes) -> None:
