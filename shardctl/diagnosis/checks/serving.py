@@ -192,7 +192,7 @@ def rejected(reading: Reading) -> Iterator[Finding]:
             f"{number(count)} connections were rejected. Now {number(reading.status.clients)} "
             f"clients are connected; maxclients is {number(reading.count('maxclients'))}.",
             f"{_more_clients(reading)} Or look for a leak with 'shardctl clients'. Protected mode, "
-            "a primary-port without a primary, and TLS in a memory shortage reject connections too.",
+            "a primary-port without a primary and TLS in a memory shortage reject some too.",
         )
         yield from ranked(finding, lambda: REJECTED.level(reading.increase("rejected_connections")))
 
