@@ -33,7 +33,7 @@ class Link:
     def __init__(self, version):
         self.rig, self.soon = Rig(1), []
         self.loop = Mock(call_soon=self.soon.append)
-        self.admission = Mock(settings={"tls-auth-clients-user": "off"})
+        self.admission = Mock(settings={"tls-auth-clients-user": "off"}, connections={"tls": 0})
         self.admission.admit.return_value = self.admission.refusal.return_value = None
         self.admission.register.return_value = 1, "there:1", "here:1"
         reactor = self.rig.reactor
