@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.system.collation import accepts_locale
 from actors.system.container import STATED, has_memory_limit, memory_bytes
 from actors.system.descriptors import (
     TooFewDescriptors,
@@ -182,6 +183,9 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     REPORTED.set(config["redis-version"])
     if obstacle := startup_obstacle():
         logger.critical("%s", obstacle)
+        return 1
+    if not accepts_locale(config["locale-collate"]):
+        logger.critical("Failed to configure LOCALE for invalid locale name.")
         return 1
     if problem := unwritable_directory(config.values):
         if os.environ.get("SHARDIS_REQUIRE_WRITABLE_DIR") == "1":  # as in the Docker image

@@ -112,6 +112,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if (cli := oracles.tool("redis-cli")) and str(cli) != shutil.which("redis-cli"):
         os.environ["PATH"] = os.pathsep.join([str(cli.parent), *os.get_exec_path()])
+    # Servers collate by the environment's locale, and tests expect byte order.
+    os.environ.pop("LC_ALL", None)
+    os.environ["LC_COLLATE"] = "C"
     config.pluginmanager.register(Skips(fail=config.getoption("--fail-on-skip")), "skips")
     config.pluginmanager.register(NativeBlocks(), "native-blocks")
     config.pluginmanager.register(Notes(), "notes")

@@ -241,8 +241,9 @@ REDIS_72: Final = (
         "{title} {listen-addr} {server-mode}",
         LOCAL,
     ),
-    #: No effect.
-    Directive("locale-collate", Text(), "", SHARED, no_effect=harmless(SO_FAR)),
+    #: Locale for `SORT ... ALPHA` without `STORE`, and for comparing strings in Lua. If empty,
+    #: `LC_ALL`, `LC_COLLATE` or `LANG` names it. `C` is byte order, which is the fastest.
+    Directive("locale-collate", Text(), "", SHARED),
     #: Data directory, and the base for relative paths.
     Directive("dir", Directory(), ".", LOCAL | Mark.PROTECTED | Mark.NOT_LOADING),
     #: Seconds for clients and processes to finish at shutdown.

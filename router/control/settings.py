@@ -7,6 +7,7 @@ import os
 from typing import TYPE_CHECKING
 
 from actors.ipc.pressure import PRESSURE
+from actors.system.collation import accepts_locale
 from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
 from actors.system.descriptors import allow_clients
 from actors.system.diagnosis import apply_diagnosis
@@ -59,6 +60,8 @@ class RouterSettings:
                     "proc-title-template",
                     "template format is invalid or contains unknown variables",
                 ) from None
+        if "locale-collate" in changes and not accepts_locale(changes["locale-collate"]):
+            raise set_failed("locale-collate", "Invalid locale name")
         adjusted = [name for name in ("oom-score-adj", "oom-score-adj-values") if name in changes]
         if adjusted:
             try:

@@ -26,6 +26,7 @@ from actors.ipc.messages import is_a
 from actors.ipc.unread import UnreadInput
 from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
+from actors.system.collation import apply_collation
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
 from actors.system.process_stats import own_process_stats
@@ -452,6 +453,7 @@ class Worker(Host):
         self._refresh_guard()
         SEARCH.update(changes)
         apply_diagnosis(changes)
+        apply_collation(changes)
         self.connections.apply(changes)
         classes = ordered_classes(self.settings)
         self.coordinator.orders_events = bool(classes)

@@ -20,15 +20,16 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from libc cimport errno
+from libc.locale cimport LC_COLLATE, setlocale
 from libc.math cimport isnan
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free, strtod
-from libc.string cimport strchr, strcmp, strlen, strstr
+from libc.string cimport strchr, strcmp, strcoll, strlen, strstr
 
 from protocol.native cimport compare_bytes
 from protocol.numbers cimport parse_int64, parse_short_decimal
 from protocol.reply cimport Reply, reply_bulk, reply_header, reply_null
-from shards.kernels.ranking cimport Ranked, rank, ranking_new, score_key, text_key
+from shards.kernels.ranking cimport Ranked, Tie, rank, ranking_new, score_key, text_key
 from shards.keyspace.entry cimport entry_encoding
 from shards.keyspace.keyspace cimport (
     TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STRING, TYPE_ZSET, Entry, Key, Keyspace, entry_string,
@@ -283,14 +284,18 @@ cdef double score_of(bytes weight) except? -1:
 cdef list in_order(Sort sort, list elements, Py_ssize_t start, Py_ssize_t end):
     """A slice of the sorted elements. Equal ones keep their order in either direction.
 
-    Texts are compared as in the C locale, and only up to a NUL unless the result is stored.
+    Unless the result is stored, ALPHA compares texts by the locale, and only up to a NUL.
     """
     cdef Py_ssize_t i, count = len(elements)
     cdef list weights = elements if sort.by is None else dereference(sort, [sort.by], elements)
     cdef list texts = weights if sort.alpha else elements
     cdef Item *items = <Item *>PyMem_Malloc(count * sizeof(Item))
+    cdef bint collates = sort.alpha and sort.store is None and not has_byte_order()
+    cdef Tie tie = by_text_descending if sort.descending else by_text
     cdef size_t skipped
     cdef uint64_t key
+    if collates:
+        tie = by_locale_descending if sort.descending else by_locale
     if items == NULL:
         raise MemoryError
     cdef Ranked *order = ranking_new(count)
@@ -303,10 +308,12 @@ cdef list in_order(Sort sort, list elements, Py_ssize_t start, Py_ssize_t end):
                 key = score_key(0 if weights[i] is None else score_of(weights[i]))
             elif items[i].text == NULL:
                 key = 0
+            elif collates:
+                key = 1
             else:
                 key = text_key(items[i].text + skipped, items[i].length - skipped)
             order[i] = Ranked(~key if sort.descending else key, &items[i])
-        rank(order, count, end, by_text_descending if sort.descending else by_text)
+        rank(order, count, end, tie)
         return [elements[<const Item *>order[i].item - items] for i in range(start, end)]
     finally:
         free(order)
@@ -346,6 +353,21 @@ cdef int by_text(const void *left, const void *right) noexcept nogil:
 
 cdef int by_text_descending(const void *left, const void *right) noexcept nogil:
     return by_text(right, left)
+
+
+cdef inline bint has_byte_order() noexcept:
+    """See actors/system/collation.py."""
+    return strcmp(setlocale(LC_COLLATE, NULL), b"C") == 0
+
+
+cdef int by_locale(const void *left, const void *right) noexcept nogil:
+    cdef const Item *a = <const Item *>left
+    cdef const Item *b = <const Item *>right
+    return by_text(a, b) if a.text == NULL or b.text == NULL else strcoll(a.text, b.text)
+
+
+cdef int by_locale_descending(const void *left, const void *right) noexcept nogil:
+    return by_locale(right, left)
 
 
 cdef int require_same_slot(bytes option, bytes pattern, bytes key) except -1:

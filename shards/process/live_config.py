@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from actors.ipc.boot import Boot
+from actors.system.collation import apply_collation
 from actors.system.diagnosis import apply_diagnosis
 from protocol.settings.eviction import cache_databases, eviction_policy
 from protocol.settings.replica_mode import enforced_maxmemory
@@ -64,6 +65,7 @@ class LiveConfig:
         self.settings.update(changes)
         SEARCH.update(changes)
         apply_diagnosis(changes)
+        apply_collation(changes)
         self.values.update(changes)
         self.settings.maxmemory_policy = eviction_policy(self.values).encode()
         self.appendonly.apply(changes)
