@@ -24,7 +24,7 @@ def restart_with(
 ) -> dict[str, Any]:
     """State the expected pause and restart with `count` shards.
 
-    Return the real "pause_ms", any "warning" that the split may slow the traffic down, and whether
+    Return the real "pause_ms", the server's warnings about the split, and whether
     the server has "handed_over" to another primary.
     Exit if the restart is impossible, is declined or fails.
     """
@@ -42,11 +42,11 @@ def restart_with(
         refuse("Nothing was changed.")
     announce_restart(target)
     with Client(target) as client:
-        warning = json.loads(client.call_patiently(*request))["warning"]
+        warnings = json.loads(client.call_patiently(*request))
     outcome = wait_for_upgrade(target)
     if outcome["state"] != "done":
         refuse(f"The restart failed: {outcome['error']}. Check 'shardctl shards'.")
-    return {"pause_ms": float(outcome["pause_ms"]), "warning": warning, "handed_over": is_primary}
+    return {"pause_ms": float(outcome["pause_ms"]), **warnings, "handed_over": is_primary}
 
 
 def _pause(plan: dict[str, Any]) -> str:

@@ -153,6 +153,9 @@ def _show_placement(client: Client, found: dict[str, Any]) -> None:
     if warning := found.get("warning"):
         advice = "'shardctl doctor' names the keys, and 'shardctl config set shards 1' goes back"
         click.echo(f"Warning: this may be slower than one shard: {warning}. {advice}.", err=True)
+    if warning := found.get("library_warning"):
+        advice = "Keep that state in keys, or go back with 'shardctl config set shards 1'"
+        click.echo(f"Warning: functions may return wrong results: {warning}. {advice}.", err=True)
 
 
 def _figures(client: Client) -> dict[str, Any]:

@@ -84,6 +84,25 @@ def anchor() -> None:
     """
 
 
+@command("SHARDIS.EVAL", arity=6, flags=F.WRITE | F.NOSCRIPT | F.INTERNAL)
+@native_only
+def eval_for_worker() -> None:
+    """Run a script for a transaction that has locked the server's only shard, in undo mode.
+
+        SHARDIS.EVAL command obstacle limit-ms time cluster
+
+        command   the EVAL, FCALL or similar command, as RESP
+        obstacle  why the transaction cannot be rolled back, or ""
+        limit-ms  the script's time limit, or 0
+        time      what TIME reports in the script's EXEC, in microseconds; 0 outside of one
+        cluster   the client's cluster flags
+
+    The reply is [raw reply, stop error, ...]. Unless the stop error is "", the script was stopped,
+    and the transaction must be rolled back. For MONITOR, the ID, database and RESP of each of the
+    script's calls follow. The shard counts those calls, and the worker counts the script.
+    """
+
+
 @command("SHARDIS.CALLS", arity=-4, flags=F.WRITE | F.NOSCRIPT | F.INTERNAL)
 @native_only
 def calls() -> None:

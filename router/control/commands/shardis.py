@@ -166,7 +166,7 @@ async def shardis_shards(
     call: Call, resizer: Resizer, reshaper: Reshaper, placement: Placement
 ) -> None:
     """Return the shard count and the progress of a resize as JSON."""
-    figures = {**resizer.figures(), "warning": placement.warning, "shape": reshaper.figures()}
+    figures = {**resizer.figures(), **placement.warnings, "shape": reshaper.figures()}
     _reply_json(call.reply, figures)
 
 
@@ -234,7 +234,7 @@ async def shardis_upgrade(
             raise CommandError(SYNTAX)
     upgrade.begin(grace, count)
     if count:
-        _reply_json(call.reply, {"warning": placement.warning})
+        _reply_json(call.reply, placement.warnings)
     else:
         call.reply.ok()
 

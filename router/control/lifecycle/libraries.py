@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from router.common.log import logger
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
@@ -43,3 +44,13 @@ async def why_libraries_need_one_shard(supervisor: Supervisor) -> str | None:
             "shards cannot share"
         )
     return None
+
+
+async def warn_of_library_state(supervisor: Supervisor, count: int) -> str:
+    """Log and return how an operator's change to `count` shards may break a library, or ""."""
+    if not len(supervisor.shards) == 1 < count:
+        return ""
+    if not (reason := await why_libraries_need_one_shard(supervisor)):
+        return ""
+    logger.warning("Functions may return wrong results with %d shards: %s", count, reason)
+    return reason

@@ -1,7 +1,7 @@
 """Samples the live traffic before an operator's split, for its key groups and its busy slots.
 
 Once there are several shards, new rules need a restart. The operator's count and rules always
-stand, so a split that would slow the traffic down only gets a warning.
+stand, so a split that would slow the traffic down, or fork a library's state, only gets a warning.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Final
 from protocol.slots import active_groups
 from router.common.log import logger
 from router.config import Config
+from router.control.lifecycle.libraries import warn_of_library_state
 from router.control.shape.meter import Meter
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
@@ -33,10 +34,17 @@ class Placement:
     _meter: Meter
     _regrouping: Regrouping
     warning: str = ""  # why the last resize may slow the sampled traffic down; it names no key
+    library_warning: str = ""  # why it may change what functions return
+
+    @property
+    def warnings(self) -> dict[str, str]:
+        """The fields that tell shardctl what the last resize may harm."""
+        return {"warning": self.warning, "library_warning": self.library_warning}
 
     async def prepare(self, count: int) -> bool:
         """Get ready for `count` shards, and return whether the key groups have changed."""
         self.warning, config = "", self._config
+        self.library_warning = await warn_of_library_state(self._supervisor, count)
         if not len(self._supervisor.shards) == 1 < count or config["cluster-enabled"]:
             return False
         if config["replicaof"] or (sample := await self._sample()) is None:

@@ -24,7 +24,7 @@ from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
 from router.config.sizing import AUTO, default_shards, has_explicit_shards
-from router.control.lifecycle.libraries import why_libraries_need_one_shard
+from router.control.lifecycle.libraries import warn_of_library_state, why_libraries_need_one_shard
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.shape.mode import ShardMode
 from router.control.shape.obstacles import Obstacles
@@ -353,6 +353,7 @@ class Reshaper:
             async with self._scheduler.run(Operation.CONFIGURE):
                 await self._resizer.stop()
                 if shard >= self.shards:
+                    await warn_of_library_state(self._supervisor, shard + 1)
                     await self._announce(shard + 1)
                     await self._resizer.start_shards(shard + 1)
 

@@ -130,6 +130,17 @@ cdef class CallLog:
         call.traits = UNMONITORED
         self.append(call)
 
+    def note_remote_script(self, int32_t id, list calls not None, uint64_t nanoseconds):
+        """Add the time of a script that a shard has run, and its (id, database, RESP) calls."""
+        cdef Call call
+        for called, database, raw in calls:
+            call = self.new_call(called, raw, database, 2)
+            call.reply, call.traits = b"", SCRIPTED | UNCOUNTED
+            self.append(call)
+        call = self.new_call(id, b"", 0, 2)
+        call.reply, call.traits, call.nanoseconds = b"", UNMONITORED | UNCOUNTED, nanoseconds
+        self.append(call)
+
     cpdef int flush(self) except -1:
         cdef list calls = self.calls[self.executed:]
         if self.unlocked:

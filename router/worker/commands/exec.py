@@ -104,7 +104,9 @@ class Block:
             if not is_script(by_id[id]):
                 self.needs.add(by_id[id], [])
         self._has_scripts = any(map(is_script, commands))
-        if self._has_scripts:  # any shard may be the one that has a script's source
+        if self._has_scripts and shards.count == 1:  # see scripts/only_shard.py
+            self.needs.add_server(exclusive=True)
+        elif self._has_scripts:  # any shard may be the one that has a script's source
             self.needs.shards.update(range(shards.count))
         elif not self.needs.keys and any(command.place is Place.SHARD for command in commands):
             self.needs.shards.add(0)  # for pub/sub messages

@@ -169,8 +169,7 @@ class Attempt:
     @property
     def obstacle(self) -> str | None:
         """Why the script cannot be rolled back, or None if it can."""
-        command = self.shards.irreversible
-        return None if command is None else f"{command.name.replace('|', ' ')} cannot be undone"
+        return self.shards.obstacle or None
 
     def elapsed_ns(self) -> int:
         """Return the script's running time, without its waits for locks and for busy shards.

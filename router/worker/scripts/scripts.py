@@ -6,6 +6,8 @@ locks the whole server instead if the script uses many keys or calls a command s
 
 If a client pipelines several calls of the same short script, they run as a *group*: one
 transaction, whose round trips they share.
+
+With one shard, the transaction is the worker's, but the script runs on the shard (only_shard.py).
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import asyncio
 import contextlib
 import hashlib
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from operator import truediv
@@ -31,6 +33,7 @@ from router.worker.calls.log import CallLog
 from router.worker.scripts.attempt import Attempt, begin_script
 from router.worker.scripts.followers import peek_followers, skip_followers
 from router.worker.scripts.homes import Homes
+from router.worker.scripts.only_shard import run_on_only_shard
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
 from router.worker.transactions.needs import LockConflict, Needs, ScriptStopped
@@ -129,6 +132,16 @@ class ScriptHost:
 
     async def run(self, shards: Shards, command: Command, args: list[bytes]) -> bytes:
         """Run an EVAL-family command, and return its raw reply. Raises CommandError, ShardLost."""
+        run = transact_on_only_shard if shards.count == 1 else self._run_with_followers
+        try:
+            return await run(shards, command, args)
+        except ScriptStopped as stopped:
+            shards.executed_ns = stopped.elapsed_ns
+            return stopped.reply
+
+    async def _run_with_followers(
+        self, shards: Shards, command: Command, args: list[bytes]
+    ) -> bytes:
         name = name_of(command, args)
         profile = self._profile(name)
         async with self.places:
@@ -144,11 +157,7 @@ class ScriptHost:
                     for one, reply in zip(followers, replies[1:], strict=True):
                         shards.dispatcher.count_call(shards.session, command.id, share, one, reply)
                     return b"".join(replies)
-            try:
-                return (await self._run(shards, command, [args], name, profile))[0]
-            except ScriptStopped as stopped:
-                shards.executed_ns = stopped.elapsed_ns
-                return stopped.reply
+            return (await self._run(shards, command, [args], name, profile))[0]
 
     def _followers(
         self, shards: Shards, command: Command, args: list[bytes], profile: Profile
@@ -232,6 +241,8 @@ class ScriptHost:
 
         This blocks, so the EXEC must be running under `run_in_fiber`.
         """
+        if shards.count == 1:
+            return evaluate_on_only_shard(shards, log, command, args)
         name = name_of(command, args)
         if name not in log.sources:
             if has_text(command):
@@ -266,11 +277,7 @@ class ScriptHost:
             self.interpreters.append(self.idle[-1])
         scripts, began_ns = self.idle.pop(), running_ns()
         scripts.busy_ms = int(shards.settings.get("busy-reply-threshold", 0))
-        limit_ms = int(shards.settings.get("script-time-limit", 0))
-        scripts.limit_ms = 0 if shards.session.no_script_limit else limit_ms
         script = group[0][1]
-        if scripts.limit_ms and shards.runaways is not None:
-            scripts.limit_ms = shards.runaways.limit_ms(script, limit_ms)
         scripts.calls_all = bool(shards.settings.get("disable-deny-scripts", False))
         scripts.refused_writes = self.refused_writes
         scripts.refused_data = self.refused_data
@@ -282,11 +289,9 @@ class ScriptHost:
                 shards.on_abort.append(partial(scripts.functions.discard_run, group[0][1]))
             else:
                 calls = [[args[0], source, *args[2:]] for args in group]
-            replies = Attempt(shards, log, scripts).run(command, calls, profile.habits)
-        except ScriptStopped as stopped:
-            shards.runaways = shards.runaways or Runaways()
-            stopped.reply = shards.runaways.note_stop(script, limit_ms, stopped.reply)
-            raise
+            with time_limit(shards, script) as limit_ms:
+                scripts.limit_ms = limit_ms
+                replies = Attempt(shards, log, scripts).run(command, calls, profile.habits)
         except LockConflict:
             note_conflict(shards, profile)
             raise
@@ -328,6 +333,41 @@ class ScriptHost:
                 if found := first_known([await call]):
                     return int(found[0])
         return None
+
+
+@contextlib.contextmanager
+def time_limit(shards: Shards, script: bytes) -> Iterator[int]:
+    """Yield a script's time limit in milliseconds, or 0. Count a stop, which may shorten it."""
+    full_ms = int(shards.settings.get("script-time-limit", 0))
+    limit_ms = 0 if shards.session.no_script_limit else full_ms
+    if limit_ms and shards.runaways is not None:
+        limit_ms = shards.runaways.limit_ms(script, full_ms)
+    try:
+        yield limit_ms
+    except ScriptStopped as stopped:
+        shards.runaways = shards.runaways or Runaways()
+        stopped.reply = shards.runaways.note_stop(script, full_ms, stopped.reply)
+        raise
+
+
+def evaluate_on_only_shard(
+    shards: Shards, log: CallLog, command: Command, args: list[bytes]
+) -> bytes:
+    with time_limit(shards, args[1]) as limit_ms:
+        return run_on_only_shard(shards, log, command, args, limit_ms)
+
+
+async def transact_on_only_shard(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    async def attempt() -> bytes:
+        log = begin_script(shards, 0)
+        reply = await run_in_fiber(shards.host, evaluate_on_only_shard, shards, log, command, args)
+        await shards.transaction.commit()
+        log.report()
+        return reply
+
+    needs = Needs()
+    needs.add_server(exclusive=True)
+    return await shards.transact(needs, attempt)
 
 
 def note_conflict(shards: Shards, profile: Profile) -> None:

@@ -204,6 +204,12 @@ class Shards(Caller):
             while self.denied:  # the command may be ACL LOG
                 self.session.accounts.denials.log(self.denied.pop(0))
 
+    @property
+    def obstacle(self) -> str:
+        """Why a script of this transaction cannot be rolled back, or "" if it can."""
+        command = self.irreversible
+        return "" if command is None else f"{command.name.replace('|', ' ')} cannot be undone"
+
     def is_abandoned(self) -> bool:
         return self.retry_args is not None and self.session.closed
 

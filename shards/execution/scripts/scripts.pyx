@@ -10,6 +10,8 @@ then rolled back (shards/execution/undo), and its worker runs it (router/worker/
 The undo log also runs while script-time-limit is set, or while a script could use up the free
 memory (lua/memory_watch), so that it can be stopped.
 
+The only shard of a server also runs the scripts of a worker's transaction: see SHARDIS.EVAL.
+
 In a batch (shards/execution/speculation), the running attempt decides which calls may run.
 """
 
@@ -43,7 +45,7 @@ from lua.scripts cimport (
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.confined cimport is_confined
-from protocol.envelope cimport RUN_ATOMIC, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
+from protocol.envelope cimport RUN_ATOMIC, RUN_INTERNAL, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.slots cimport key_slot
@@ -61,13 +63,13 @@ from shards.execution.speculation.attempt cimport Attempt
 from shards.execution.speculation.speculator cimport Speculator, new_speculator, settle_denials
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from sessions.buffers.queue cimport split_command
-from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
+from sessions.cluster.gate cimport NO_SLOT, Gate, gate_refresh, gate_serves
 from shards.keyspace.keyspace cimport Key, Store
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane cimport wall_clock
 from shards.lane.context cimport Context
-from shards.lane.context_handler cimport add_with_context
+from shards.lane.context_handler cimport add_with_context, arg_list
 from shards.lane.effects cimport AUDIENCE_ALL
 from shards.lane.handler cimport (
     NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard, key_at,
@@ -138,6 +140,15 @@ cdef bint changes_slot(ShardScripts scripts, int32_t slot) noexcept:
 
 
 @cython.final
+cdef class WorkerScript:
+    """The state of one SHARDIS.EVAL."""
+
+    cdef str obstacle                   # why its transaction cannot be rolled back; or ""
+    cdef bytes stop_error
+    cdef list shown                     # id, database and RESP of each call, for MONITOR
+
+
+@cython.final
 cdef class ShardScripts(Caller):
     """The scripts of one shard incarnation."""
 
@@ -158,6 +169,7 @@ cdef class ShardScripts(Caller):
     cdef readonly dict stopped
     cdef public object runaways         # a Runaways; None without an event loop
     cdef public bint is_hosted          # a script in a worker called the running command
+    cdef WorkerScript for_worker        # or None
     cdef bint is_full                   # memory was above maxmemory when it began
     cdef Call inner                     # what the script calls
     cdef Buffer args                    # storage for its Args
@@ -254,14 +266,15 @@ cdef class ShardScripts(Caller):
                      <Session>outer.session if outer.session != NULL else None)
         self.command = outer.id
         self.feed = runner.context.feed
-        if likely(self.feed is not None and not self.feed.on):
+        if likely(self.feed is not None and not self.feed.on) or self.for_worker is not None:
             self.feed = None
         runner.next_ms_ticks = <uint64_t>-1     # its clock stands still
         runner.depth += 1
         runner.shard.adopt = NULL
         # With other shards beside this one, what is missing here may be there.
         self.may_move = runner.guards & GUARD_SLOTS and not outer.flags & CALL_PORT and not (
-            outer == &self.parked.answers.call and is_confined(&self.parked.answers.run))
+            outer == &self.parked.answers.call and is_confined(&self.parked.answers.run)
+        ) and self.for_worker is None
         if self.may_move and self.parked.answers.running is not None:
             runner.script_position = self.parked.answers.running.position
         holds = self.limited and self.may_move and self.attempt is None
@@ -366,6 +379,8 @@ cdef class ShardScripts(Caller):
                     self.stats.failures.append((id, error_code(m.reply.data[:m.reply.used]), False))
             if unlikely(self.feed is not None) and m.reply.used:
                 self.feed.note(id, SOURCE, self.inner.database, m.raw.data, m.spans, m.argc)
+            if unlikely(self.for_worker is not None) and m.reply.used:
+                show_to_worker(self, id)
         except NeedKeys:
             return self._call_elsewhere()
         except Exception:
@@ -647,14 +662,17 @@ cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
     scripts.begin_checks()
     scripts.is_undoable = scripts.may_move
     scripts.why_not_undoable = "it has no undo log"
-    if store.replaying or likely(limit_ms == 0) and not (
+    if unlikely(scripts.for_worker is not None):
+        scripts.why_not_undoable = scripts.for_worker.obstacle
+        scripts.is_undoable = not scripts.why_not_undoable
+    elif store.replaying or likely(limit_ms == 0) and not (
             scripts.guarded_calls and is_guarded(scripts, outer)):
         return
     scripts.is_undoable |= not is_tentative(store)
     scripts.kept_before = store.kept.bytes
     scripts.data_before = data_bytes(store)
     if limit_ms and not outer.flags & RUN_UNLIMITED:
-        if scripts.runaways is not None and scripts.runaways.stops:
+        if scripts.runaways is not None and scripts.runaways.stops and scripts.for_worker is None:
             limit_ms = scripts.runaways.limit_ms(script_of(outer), limit_ms)
         scripts.deadline_ns = clock_ns(CLOCK_MONOTONIC) + limit_ms * 1_000_000
 
@@ -682,7 +700,7 @@ cdef inline bint ends_after_call(ShardScripts scripts, Machine *m) noexcept:
 
 
 cdef inline int begin_undo(ShardScripts scripts) except -1:
-    if not scripts.undo.begun:
+    if not scripts.undo.begun and scripts.for_worker is None:   # else its transaction has one
         scripts.undo.begin()
         scripts.published = scripts.runner.context.channels.mark()
     return 0
@@ -721,6 +739,9 @@ cdef bint settle_stop(ShardScripts scripts, const Call *outer, bint in_block, ui
     if scripts.held is not None:
         scripts.held.write()
         scripts.held = None
+    if scripts.for_worker is not None:
+        scripts.for_worker.stop_error = scripts.report_stop()
+        return False
     if scripts.runaways is not None:
         scripts.stop_error = scripts.runaways.note_stop(
             script_of(outer), scripts.limit_ms, scripts.stop_error)
@@ -807,6 +828,7 @@ cdef class TentativeRuns:
     cdef Attempt attempt
     cdef set functions          # names
     cdef list traces
+    cdef str obstacle           # why a worker may no longer roll them back; or None
 
     def commit(self):
         cdef Trace trace
@@ -874,9 +896,60 @@ cdef int evaluate(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
     return scripts.evaluate(call, scripts.how[call.id], out)
 
 
+cdef int show_to_worker(ShardScripts scripts, int32_t id) except -1:
+    cdef Feed feed = scripts.runner.context.feed
+    cdef Buffer *raw = &scripts.machine.raw
+    if feed is not None and feed.on:
+        scripts.for_worker.shown += b"%d" % id, b"%d" % scripts.inner.database, raw.data[:raw.used]
+    return 0
+
+
+cdef int evaluate_for_worker(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
+    """The native handler of SHARDIS.EVAL."""
+    cdef ShardScripts scripts = <ShardScripts>shard.scripts
+    cdef Runner runner = scripts.runner
+    cdef TentativeRuns runs = tentative_runs(scripts)
+    cdef WorkerScript script = WorkerScript.__new__(WorkerScript)
+    cdef Call call = (<const Call *>argv)[0]
+    cdef Shard outer = runner.shard
+    cdef Buffer scratch = Buffer(NULL, 0, 0)
+    cdef Reply reply = Reply(call.resp)
+    cdef int64_t full_ms = scripts.limit_ms
+    cdef bytes raw, obstacle, answer
+    raw, obstacle, limit_ms, time_us, cluster = arg_list(argv, 1)
+    script.obstacle = runs.obstacle or obstacle.decode()
+    script.stop_error, script.shown = b"", []
+    runner.request_us = int(time_us)
+    call.id = <uint16_t>runner.table.lookup_list(split_command(raw))
+    call.flags = call.flags & RUN_NO_TOUCH | RUN_INTERNAL | (RUN_ATOMIC if runner.request_us else 0)
+    if runner.gate is not None:
+        call.cluster = int(cluster)
+        gate_refresh(<Gate>runner.gate)
+    runner.load(&call, &scratch, raw, len(raw))
+    scripts.for_worker, scripts.limit_ms = script, int(limit_ms)
+    runner.depth += 1
+    runner.shard.adopt = NULL
+    try:
+        runner.run_inline(&call, reply.out)
+        answer = reply.take()
+        if runner.shard.counted:        # the worker counts a script's error
+            scripts.stats.subtract_error(error_code(answer))
+    finally:
+        runner.depth -= 1
+        runner.shard = outer
+        runner.request_us = 0
+        scripts.for_worker, scripts.limit_ms = None, full_ms
+        buffer_free(&scratch)
+    runs.obstacle = scripts.obstacle()
+    reply.out = out
+    reply.bulks([answer, script.stop_error, *script.shown])
+    return NATIVE_DONE
+
+
 def register(NativeLane lane not None):
     register_calls(lane)
     register_subscribing(lane)
     register_watches(lane)
+    add_with_context(lane, "SHARDIS.EVAL", evaluate_for_worker)
     for name in HOW:
         add_with_context(lane, name, evaluate)
