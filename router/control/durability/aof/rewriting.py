@@ -97,7 +97,7 @@ class EndedAof(NamedTuple):
     path: Path
     time: float
     shards: int  # their number then
-    slots: list[object]  # the slot map then
+    slots: list[tuple[int, int, int]]  # the slot map then
 
 
 @dataclass(eq=False, repr=False)
