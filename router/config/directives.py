@@ -87,7 +87,7 @@ class Mark(Flag):
     LOCAL = auto()  # CONFIG SET changes it on one server
     OVERRIDABLE = auto()  # shared, but a server that is cut off from its group may change it
     COMPARED = auto()  # not shared, but a difference within a group is reported as drift
-    IRREVERSIBLE = auto()  # a rollback would not undo its effects, such as evictions or logins
+    IRREVERSIBLE = auto()  # a rollback would not undo its effects, such as evictions
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,9 +281,7 @@ REDIS_72: Final = (
     Directive("io-threads-do-reads", Bool(), "no", IMMUTABLE, no_effect=harmless(NOT_NEEDED)),
     #: ## Security
     #: The password of the default user.
-    Directive(
-        "requirepass", Text(unset=True, binary=True), "", SHARED | IRREVERSIBLE | Mark.SENSITIVE
-    ),
+    Directive("requirepass", Text(unset=True, binary=True), "", SHARED | Mark.SENSITIVE),
     #: Path of the ACL users file.
     Directive("aclfile", Text(), "", IMMUTABLE),
     #: Maximum number of `ACL LOG` entries.

@@ -231,10 +231,11 @@ class Configurator:
         """Apply checked `changes`, all or none. Raises SetError.
 
         A resize or a new AOF can only fail after the commit. So the directives that a rollback
-        would not undo wait until those have succeeded.
+        would not undo wait until those have succeeded. A password cannot wait, because the same
+        change may open a port.
         """
         before = {name: self._setting(name) for name in names_in(changes)}
-        was_auto = self.reshaper.active
+        was_auto, login = self.reshaper.active, self.acl.default.definition()
         may_fail_late = "shards" in changes or changes.get("appendonly")
         late = {name for name in before if may_fail_late and IRREVERSIBLE in BY_NAME[name].marks}
         first, last = _only(changes, before.keys() - late), _only(changes, late)
@@ -247,6 +248,8 @@ class Configurator:
             await self._roll_back(_only(before, old), in_exec)
             if was_auto != self.reshaper.active:
                 await self._roll_back({"shards": AUTO if was_auto else before["shards"]}, in_exec)
+            if "requirepass" in changes and not keeps_users:
+                await self.users.restore_passwords(self.acl, login)
             raise
 
     def _setting(self, name: DirectiveName) -> Any:
@@ -256,7 +259,7 @@ class Configurator:
 
     async def _roll_back(self, old: Mapping[str, object], in_exec: bool) -> None:
         if old:
-            change = Change(cast("ConfigValues", old), in_exec)
+            change = Change(cast("ConfigValues", old), in_exec, keeps_users=True)
             try:
                 self.order.check(change)
                 await self.order.apply(change)

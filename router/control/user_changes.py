@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller, ChangeUsers
 from protocol.errors import CommandError
-from protocol.settings.words import text_of
+from protocol.settings.words import bytes_of, text_of
 from protocol.version import NEW_COMMANDS
 from router.config.change import Change
+from router.control.group.shared_config.users import is_credential
 from router.control.supervisor.supervisor import Supervisor
 from sessions.acl.accounts import DEFAULT_USER
 
@@ -72,6 +73,13 @@ class UserChanges:
             if rules := self.shared_rules(DEFAULT_USER):
                 acl.set_user(DEFAULT_USER, rules)
             await self.publish_users(acl.set_password(change.values["requirepass"]))
+
+    async def restore_passwords(self, acl: Acl, definition: Sequence[str]) -> None:
+        """Give the default user the passwords of an earlier `definition` again."""
+        old = [*filter(is_credential, definition)]
+        if old != [*filter(is_credential, acl.default.definition())]:
+            rules = [b"resetpass", *map(bytes_of, old)]
+            await self.publish_users(acl.set_user(DEFAULT_USER, rules))
 
     def require_known_commands(self, rules: Iterable[bytes]) -> None:
         """Raise CommandError if another server of the group may be unable to apply ACL `rules`.

@@ -67,6 +67,7 @@ class Router:
         members = Mock(stage=Mock(return_value=[]), commit=Mock(return_value=[]))
         place = Mock(claim_for=self.step("claim"), hold=self.step("hold"), stay=self.step("stay"))
         acl = Mock(log=Mock(trim=self.step("trim ACL log")))
+        acl.default.definition.return_value = ["on", "nopass"]
         acl.set_password.return_value = {"op": "users", "changed": [1], "removed": []}
         self.parts = SimpleNamespace(
             config=config,
@@ -141,11 +142,7 @@ def router_with(monkeypatch, tmp_path):
 
 ALL = "port 7001 dir new requirepass secret appendfsync always io-workers 1 shards 3"
 COMMITTED = ["store", "hold", "use sockets", "bus", "slow log"]
-PUBLISHED = ["shard mode", "trim ACL log", "broadcast"]
-PASSWORD = [
-    *("claim", "dashboard", "store", "bus", "slow log", "users", "trim ACL log", "auto maxmemory"),
-    *("broadcast", "replication", "saver"),
-]
+PUBLISHED = ["users", "shard mode", "trim ACL log", "auto maxmemory", "broadcast"]
 FINISHED = ["replication", "saver", "drain", "resize workers", "resize shards"]
 TURNING_ON = [
     *("wait for AOF files", "bind", "claim", "dashboard", "AOF on", *COMMITTED, *PUBLISHED),
@@ -178,7 +175,7 @@ def assert_rolled_back(router, before):
 def test_a_change_of_everything_takes_its_steps_in_order(router_with, old, new, order):
     router = router_with(old)
     router.set(f"{ALL} appendonly {new}")
-    assert router.events == [*order, *PASSWORD]
+    assert router.events == order
     assert router.config["appendonly"] == (new == "yes")
     assert router.broadcasts[0].items() <= router.config.values.items()
 
@@ -300,9 +297,16 @@ def test_a_late_failure_has_applied_nothing_irreversible(router_with, line, step
     router = router_with("no")
     router.failures[step] = error
     with pytest.raises(SetError):
-        router.set(f"maxmemory 1mb requirepass secret {line} timeout 1 hz 20")
+        router.set(f"maxmemory 1mb {line} timeout 1 hz 20")
     assert {name for one in router.broadcasts for name in one} == {line.split()[0], "hz"}
-    assert "users" not in router.events
+
+
+def test_irreversible_directives_follow_the_aof_and_the_shards(router_with):
+    router = router_with("no")
+    router.set(f"maxmemory 1mb {ALL} appendonly yes")
+    first = [step for step in TURNING_ON if step != "auto maxmemory"]
+    assert router.events[: len(first)] == first
+    assert router.broadcasts[1:] == [{"maxmemory": 1 << 20}]
 
 
 def test_an_aof_that_cannot_be_rolled_back_has_begun(router_with):
