@@ -425,7 +425,13 @@ REDIS_72: Final = (
     #: Whether a replica frees its old data in the background.
     Directive("replica-lazy-flush", Bool(), "no", SHARED, alias="slave-lazy-flush"),
     #: Leave evictions to the primary.
-    Directive("replica-ignore-maxmemory", Bool(), "yes", SHARED, alias="slave-ignore-maxmemory"),
+    Directive(
+        "replica-ignore-maxmemory",
+        Bool(),
+        "yes",
+        SHARED | IRREVERSIBLE,
+        alias="slave-ignore-maxmemory",
+    ),
     #: Keep a replica running after a disk write error.
     Directive("replica-ignore-disk-write-errors", Bool(), "no", SHARED),
     #: Let Sentinel report this replica to clients.

@@ -63,6 +63,7 @@ class TlsAcceptor:
         self._schedule_flush = schedule_flush
         self._timeouts: dict[Handshake, asyncio.TimerHandle] = {}
         self._queue: deque[Handshake] = deque()
+        self._count_at_shortage: int | None = None
 
     def take(
         self,
@@ -94,9 +95,14 @@ class TlsAcceptor:
         self._wait(handshake, select.EPOLLIN)
 
     def _is_short_of_memory(self) -> bool:
-        """Whether to refuse more connections. A few may always come, as for an administrator."""
+        """Whether a shortage has admitted its share of connections, beyond those it began with."""
+        if PRESSURE.poll() < Level.REFUSE:
+            self._count_at_shortage = None
+            return False
         count = self._admission.connections["tls"] + len(self._timeouts)
-        return PRESSURE.poll() >= Level.REFUSE and count * CONNECTION_BYTES >= PRESSURE.unit_bytes
+        if self._count_at_shortage is None:
+            self._count_at_shortage = count
+        return (count - self._count_at_shortage) * CONNECTION_BYTES >= PRESSURE.unit_bytes // 2
 
     def _wait(self, handshake: Handshake, events: int) -> None:
         handshake.is_queued = False

@@ -1,6 +1,7 @@
-"""Idle TLS connections cannot take a server past its memory limit."""
+"""A memory shortage limits new TLS connections, but locks nobody out."""
 
 import contextlib
+import itertools
 
 import pytest
 
@@ -43,3 +44,16 @@ def test_new_connections_are_refused_only_while_memory_is_short(own_server):
         with contextlib.ExitStack() as stack:
             until(lambda: connect(stack))
         until(lambda: plain.call("SET", "after", 1) == b"+OK\r\n", 30)
+
+
+def test_a_full_server_with_a_pool_of_clients_accepts_an_administrator(own_server):
+    server = own_server(shards=1, workers=1, transport="tls", extra=("--memory-limit", "128mb"))
+    context = client_context()
+    with contextlib.ExitStack() as stack:
+        pool = [stack.enter_context(RespClient(server.tls_port, tls=context)) for _ in range(200)]
+        for number in itertools.count():
+            if pool[0].call("SET", number, VALUE).startswith(b"-OOM"):
+                break
+        for key in range(10):
+            administrator = stack.enter_context(RespClient(server.tls_port, tls=context))
+            assert administrator.call("DEL", key) == b":1\r\n"
