@@ -15,7 +15,6 @@ merge. This module does no I/O. The keys and their values are:
                       entries and follow their files (see local_values.py)
     filed NAME FACET  "all" if all members' files have had this property, and no value if only
                       some have (see revocations.py)
-    history NAME      what the members' files have and had for a user (see file_history.py)
     withdrawn NAME FACET HASH
                       no value. A command has restricted the property that a file had, by its hash
     settled           no value. All servers have stored the changes up to its timestamp
@@ -36,7 +35,6 @@ FLUSH: Final = "flush"
 ACL_LOAD: Final = "acl-load"
 RETIRED: Final = "retired "
 FILED: Final = "filed "
-HISTORY: Final = "history "
 WITHDRAWN: Final = "withdrawn "
 SETTLED: Final = "settled"
 

@@ -5,8 +5,7 @@
    removal is a local edit, so one broken file cannot take the group's users.
 3. A member on a new volume sees no edit. So the ledger marks each facet that is in the files, and
    one that was in all of them and is now in none is removed. If only some files had it, that also
-   takes an edit, because replacing those machines must lose nothing. A facet that was in no file
-   and is now in all applies like an edit (file_history.py).
+   takes an edit, because replacing those machines must lose nothing.
 4. Files rotate passwords freely: a password that they drop is not revoked.
 5. A rollback of all files restores a user that files deleted. It also restores a revoked password,
    if the user would otherwise be left with one that has gone from all files.
@@ -24,8 +23,7 @@ from typing import Final, NamedTuple
 
 from protocol.settings.words import bytes_of
 from router.acl.rules import RuleError, Rules
-from router.control.group.shared_config import file_history, local_values, users
-from router.control.group.shared_config.file_history import Pairs
+from router.control.group.shared_config import local_values, users
 from router.control.group.shared_config.ledger import (
     ACL_LOAD,
     DROPPED,
@@ -42,6 +40,8 @@ from router.control.group.shared_config.ledger import (
 from router.control.group.shared_config.record import Local, View
 from router.control.group.shared_config.users import ENABLED, RULES, YES, Facets, is_credential
 
+Pairs = set[tuple[str, str]]
+
 IN_ALL: Final = "all"
 ADMIN_RULES: Final = json.dumps(["+acl|setuser"])
 
@@ -54,7 +54,6 @@ class Filed(NamedTuple):
     user: Facets  # the same, completed from this member's files, except for passwords
     gone: set[str]  # the facets that have been taken out of the files, and are in none now
     replaced: set[str]  # those of them that were in all files
-    added: Facets  # those that were in no file, and have just reached all
     is_edited: bool  # this member has seen an edit
 
 
@@ -84,18 +83,22 @@ class Revocations:
         return result
 
     def note_command(
-        self, name: str, before: Facets, after: Facets, own: Facets, marked: Collection[str]
+        self, name: str, before: Facets, after: Facets, files: View, marked: Collection[str]
     ) -> None:
         """Record what a command takes from the user `name` in any member's files.
 
         Call this before `users.record_change`, which records only what the ledger itself loses.
-        `own` is the user in this member's files, and `marked` is its part of `marks`.
+        `files` are this member's, and `marked` is that user's part of `marks`.
         """
         ledger = self._ledger
-        filed = file_history.note_command(ledger, name, before, set(own.items()))
-        for facet in after.keys() & {ENABLED, RULES}:
-            if not before or self._allows_more(facet, before[facet], after[facet]):
-                self._withdraw(name, filed, facet, after[facet])
+        for facet in before.keys() & after.keys() & {ENABLED, RULES}:
+            if before[facet] == after[facet]:
+                continue
+            key = users.key_of(name, facet)
+            filed = files.get(key), before[facet] if facet in marked else None
+            for value in filter(None, filed):
+                if self._allows_more(facet, value, after[facet]):
+                    ledger.suggest(_withdrawn_key(name, facet, value), "")
         if not (before and after):  # this member may have lacked the user
             for facet in sorted(filter(is_credential, marked)):
                 if facet not in after and users.key_of(name, facet) not in ledger.entries:
@@ -127,27 +130,25 @@ class Revocations:
         return changed
 
     def _suspects(self, files: Sequence[View], local: Mapping[str, Local]) -> dict[str, Filed]:
-        """Update the marks and histories. Return the users that the files may have changed."""
+        """Update the marks. Return the users that the files may have changed."""
         members = [users.by_user(one.items()) for one in files]
         known_users, marks = users.users_in(self._ledger), self.marks()
         edits = {x.removeprefix(USER): one for x, one in local.items() if x.startswith(USER)}
         is_loaded, suspects = ACL_LOAD in self._ledger.entries, {}
-        for name in sorted(set(marks).union(edits, file_history.names(self._ledger), *members)):
+        for name in sorted(set(marks).union(edits, *members)):
             lines = [set(one.get(name, {}).items()) for one in members]
             anywhere, common = set.union(*lines), set.intersection(*lines)
             known, marked = known_users.get(name, {}), marks.get(name, {})
             self._mark(name, known, anywhere, common)
-            added = self._observe(name, known, anywhere, common)
             # Only a file that had a user can lose it by an edit, so that needs no mark.
             filed = marked.keys() | (users.live(known).keys() & {EXISTS})
             missing = {x for x in filed if (x, known.get(x, YES)) not in anywhere}
             replaced = {x for x in missing if marked.get(x) == IN_ALL}
             gone = replaced | (missing & _edited_out(edits.get(name)))
-            is_missing = (known or is_loaded) and not users.effective(known)
-            if gone or added or (common and is_missing):
+            if gone or (common and (known or is_loaded) and not users.effective(known)):
                 user = {x: text for x, text in lines[0] if not is_credential(x)} | dict(common)
                 suspects[name] = Filed(
-                    bool(anywhere), dict(common), user, gone, replaced, added, name in edits
+                    bool(anywhere), dict(common), user, gone, replaced, name in edits
                 )
         return suspects
 
@@ -171,9 +172,6 @@ class Revocations:
             # New volumes alone undo no command's revocation.
             may_roll_back, is_in_files = filed.is_edited or not is_commanded, not is_commanded
             after = self._without(before, filed, known, needed, may_roll_back=may_roll_back)
-            if is_commanded:  # otherwise each member follows its files already
-                added = filed.added.items() & self.admitted(name, filed.added, known).items()
-                after = users.effective(after | dict(added))
         elif not known or known.get(EXISTS) == DROPPED:  # no command has deleted this user
             after = filed.user if _credentials(filed.common) else {}
         else:  # the files may have created it again
@@ -215,25 +213,6 @@ class Revocations:
             if not self._allows_more(facet, common[facet], user[facet]):
                 result[facet] = common[facet]
         return result
-
-    def _withdraw(self, name: str, filed: Pairs, facet: str, allowed: str) -> None:
-        """Record the values of `facet` in `filed` as outdated if they exceed `allowed`."""
-        for one, value in filed:
-            if one == facet and self._allows_more(facet, value, allowed):
-                self._ledger.suggest(_withdrawn_key(name, facet, value), "")
-
-    def _observe(self, name: str, known: Facets, anywhere: Pairs, common: Pairs) -> Facets:
-        """Update a user's history. Return the facets that have been edited into all files."""
-        ledger, user = self._ledger, users.effective(known)
-        # 0.10.0 kept no history, and its commands withdrew nothing.
-        is_first = user and common and file_history.read(ledger, name) is None
-        if is_first and local_values.is_commanded(ledger, USER + name):
-            for facet in user.keys() & {ENABLED, RULES}:
-                self._withdraw(name, common, facet, user[facet])
-        added, forgotten = file_history.observe(ledger, name, anywhere, common)
-        for rules in forgotten:  # no later command could withdraw them
-            ledger.suggest(_withdrawn_key(name, RULES, rules), "")
-        return added
 
     def _mark(self, name: str, known: Facets, anywhere: Pairs, common: Pairs) -> None:
         """Mark the facets that the whole group has. Undoing one member's edit revokes nothing."""

@@ -263,7 +263,7 @@ class SharedState:
 
         Call this right after the command. Deleted users are recorded even if `names` omits them.
         """
-        acl, in_files = self._acl, users.by_user(self.file_users.items())
+        acl, in_files = self._acl, self._users_in_files()
         changed = sorted({*names, *(self._definitions.keys() - acl.users.keys())})
         prefix = users.key_of(text_of(changed[0]), "") if len(changed) == 1 else USER
         entries = self.ledger.entries.items()
@@ -277,8 +277,7 @@ class SharedState:
             self.revocations += users.loses_access(before, after)
             if local := self.local.get(USER + name):
                 before = json.loads(local.shared)
-            own = in_files.get(name, {})
-            self._revoked.note_command(name, before, after, own, marks.get(name, ()))
+            self._revoked.note_command(name, before, after, self.file_users, marks.get(name, ()))
             if USER + name in self._retired:
                 known[name] = local_values.rebase_user(self.ledger, name, before)
             # A restart could bring back a user that a file defines, so that deletion is kept.

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from router.acl.rules import hashed
-from router.control.group.shared_config import file_history, users
+from router.control.group.shared_config import users
 from tests.support.soak import scaled
 from tests.unit.router.control.test_shared_state import FILE, Member, meet, roll, settle
 
@@ -262,140 +262,6 @@ def test_files_can_still_grant_other_rights_after_a_revocation():
     settle(*members)
     roll(members, GUEST.replace("+flushall", "+set"))
     assert all(one.acl.permits(b"guest", [b"SET", b"k", b"v"]) for one in members)
-
-
-def save(members, savers=None):
-    for one in members[:savers]:
-        one.rewrite()
-    settle(*members)
-
-
-def command(members, rules, sender=0):
-    members[sender].set_user("guest", rules)
-    settle(*members)
-
-
-def guests(members):
-    return [one.state.facets(b"guest") for one in members]
-
-
-KEYED = GUEST.replace("guest on >g ~*", "guest on >g ~app:* ~old:*")
-NARROW = KEYED.replace(" ~old:*", "")
-EDITS = {
-    "narrower": NARROW,
-    "wider": KEYED.replace("~old:*", "~old:* ~new:*"),
-    "other keys": KEYED.replace("~old:*", "~new:*"),
-    "fewer commands": KEYED.replace(" +flushall", ""),
-    "another password too": NARROW.replace(">g", ">h"),
-    "a second password too": NARROW.replace(">g", ">g >h"),
-}
-
-
-def as_filed(text):
-    return guests([Member("d", text)]) * 3
-
-
-@WIPES
-@pytest.mark.parametrize("savers", [0, 1, 3])
-@pytest.mark.parametrize("rules", ["~pay:*", "-get"])
-@pytest.mark.parametrize("edit", EDITS)
-def test_an_edit_of_all_files_replaces_a_commands_permissions(edit, rules, savers, wipe):
-    members = group(KEYED)
-    command(members, rules)
-    save(members, savers)
-    before = guests(members)
-    deploy(members, EDITS[edit], wipe, only=members[1:])
-    assert guests(members)[0] == before[0]
-    deploy(members, EDITS[edit], wipe, only=members[:1])
-    assert guests(members) == as_filed(EDITS[edit])
-
-
-@WIPES
-@pytest.mark.parametrize("text", [FILE, KEYED.replace("guest on", "guest off")], ids=["", "off"])
-def test_all_files_define_a_user_that_a_command_created_or_left_disabled(text, wipe):
-    members = group(text)
-    command(members, ">g ~pay:*")
-    deploy(members, NARROW, wipe)
-    assert guests(members) == as_filed(NARROW)
-
-
-@WIPES
-@pytest.mark.parametrize("sender", [0, 2])
-@pytest.mark.parametrize("rules", ["~pay:*", "-flushall"])
-def test_a_rollout_overrides_a_grant_but_no_revocation_made_meanwhile(rules, sender, wipe):
-    members, text = group(KEYED), EDITS["other keys"]
-    command(members, "+set")
-    deploy(members, text, wipe, only=members[:1])
-    command(members, rules, sender)
-    deploy(members, text, wipe, only=members[1:])
-    if rules == "-flushall":
-        assert not any(flushers(members))
-        assert all(one.state.stale_users == ["guest"] for one in members)
-    else:
-        assert guests(members) == as_filed(text)
-
-
-@WIPES
-@pytest.mark.parametrize("saves", [0, 1, file_history.FORMER_MAX + 2])
-@pytest.mark.parametrize("is_deleted", [False, True], ids=["restricted", "created again"])
-def test_a_template_that_saves_have_overwritten_undoes_no_revocation(is_deleted, saves, wipe):
-    members = a, *_ = group(GUEST)
-    for number in range(saves):
-        command(members, f"&channel{number}")
-        save(members)
-    if is_deleted:
-        a.delete("guest")
-    command(members, "on >g ~* +get -flushall")
-    save(members)
-    deploy(members, GUEST, wipe)
-    assert (logins(members), flushers(members)) == ([True] * 3, [False] * 3)
-    assert len(file_history.read(a.state.ledger, "guest")) <= file_history.FORMER_MAX + 4
-
-
-@pytest.mark.parametrize("text", [FILE, KEYED], ids=["created", "filed"])
-def test_saving_all_files_is_no_edit_that_undoes_the_next_command(text):
-    members = a, b, c = group(text)
-    command(members, "on >g ~pay:*")
-    save(members, 1)
-    b.rewrite()
-    c.rewrite()
-    command(members, "+set", 2)  # before the group has compared the files
-    assert a.acl.permits(b"guest", [b"SET", b"pay:1", b"v"])
-
-
-@pytest.mark.parametrize("history", [None, "", "7", "[[]]"])
-def test_unchanged_files_are_no_edit_without_a_valid_history(history):
-    """Earlier releases kept none."""
-    members = group(KEYED)
-    command(members, "~pay:*")
-    save(members, 1)
-    before = guests(members)
-    for one in members:
-        entries = one.state.ledger.entries
-        entry = entries.pop("history guest")
-        if history is not None:
-            entries["history guest"] = entry._replace(value=history)
-        one.restart()
-    settle(*members)
-    deploy(members, KEYED, True)
-    assert guests(members) == before
-    deploy(members, NARROW, True)
-    assert guests(members) == as_filed(NARROW)
-
-
-@WIPES
-def test_a_template_undoes_no_revocation_that_an_earlier_release_made(wipe):
-    members = group(GUEST)
-    command(members, "-flushall")
-    for one in members:
-        entries = one.state.ledger.entries
-        for key in [x for x in entries if x.startswith(("history ", "withdrawn ", "filed "))]:
-            del entries[key]
-        one.restart()
-    settle(*members)
-    save(members)
-    deploy(members, GUEST, wipe)
-    assert not any(flushers(members))
 
 
 def test_a_command_withdraws_the_rights_that_only_another_members_file_has():

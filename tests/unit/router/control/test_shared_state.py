@@ -197,17 +197,12 @@ def test_an_edit_changes_only_what_was_edited_and_ends_once_every_member_has_it(
     a.set("timeout", "7")
     settle(*members)
     edited = FILE.replace("+get", "+get +set").replace("20", "50") + "user new on >n\n"
-
-    def shared():
-        entries = c.state.ledger.entries.items()
-        return c.state.view(), {k: x for k, x in entries if not k.startswith(ledger.HISTORY)}
-
-    before = shared()
+    before = c.state.view(), c.state.ledger.digest
     for one in a, a, b:
         one.restart(edited)
         settle(*members)
         assert (one.config["hz"], one.accepts("new", "n")) == (50, True)
-        assert shared() == before
+        assert (c.state.view(), c.state.ledger.digest) == before
     c.restart(edited)
     settle(*members)
     assert not any(one.state.local for one in members)
