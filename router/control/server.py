@@ -154,6 +154,7 @@ async def _prepare(server: Assembly) -> bool:
     except StartError as error:
         logger.critical("The server cannot start: %s", error)
         return False
+    server.audit.begin_start()
     try:
         logged = rewriter.settle()
         server.shutdown.continuity.read_marker()

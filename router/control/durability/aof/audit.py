@@ -56,6 +56,10 @@ class AofAudit:
         record.has_gap = False
         record.begin_file(0)
 
+    def begin_start(self) -> None:
+        """Forget the sizes of intact AOFs, because a failed upgrade may have converted them."""
+        self._written = {shard: self._written[shard] for shard in self._reported}
+
     def process_ready(self, child: Child) -> None:
         if child.role is Role.SHARD:
             self._check_reload(child)
