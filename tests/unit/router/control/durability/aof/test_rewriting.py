@@ -83,6 +83,7 @@ class Shards:
         for shard in self.shards:
             shard.link = Mock(start_request=lambda message, shard=shard: self.ask(shard, message))
         supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
+        supervisor.joined_shards = self.shards
         supervisor.plan.shards = 2
         supervisor.plan.slots = [(0, 99, 0), (100, 16383, 1)]
         supervisor.plan.rounds = Rounds()
