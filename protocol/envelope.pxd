@@ -201,6 +201,7 @@ cdef packed struct ReplyHeader:
     uint32_t epoch              # incarnation of the shard that answers
     uint32_t parts
     uint64_t durable            # how far this shard's log is on disk; 0: it has none
+    int64_t position            # no write that it answers has a later one in the replication stream
 
 cdef packed struct ReadHeader:
     uint8_t kind

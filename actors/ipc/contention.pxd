@@ -14,11 +14,11 @@ cdef enum:
     AWAITED_CELLS = 4096        # a power of two
     HASHED_BYTES_MAX = 32       # at the end of a key
 
-cdef struct Contention:         # of one shard, which is its only writer
+cdef struct Contention:         # of one shard, which is its only writer while it lives
     int64_t locked_since_ms     # the Unix time of its oldest open-ended lock; 0: it has none
+    int64_t gap_end             # a position, or INT64_MAX; see shards/execution/batch/overtaking
     uint32_t awaited_keys       # that clients are blocked on
-    uint32_t has_gap            # see shards/execution/batch/overtaking
-    char padding[48]
+    char padding[44]
     uint32_t awaited[AWAITED_CELLS]     # the same keys, counted by `awaited_cell`
 
 

@@ -51,12 +51,18 @@ cdef struct Progress:           # of one shard; a cache line
     int64_t admitted            # it has admitted all its rounds up to this position
     int64_t epoch               # 0: it has never started
     int64_t overtakable         # its last round with such a run (RunHeader); written by workers
-    char padding[40]
+    int64_t unnumbered          # rounds with such a run that `overtakable` does not cover yet
+    char padding[32]
+
+cdef struct Counters:           # at the start of the mapping
+    int64_t latest              # the last position taken
+    int64_t ordered             # see `Rounds.ordered`
+    int64_t overtaken_shards    # no shard from this index on has ever had an overtakable run
 
 cdef class Rounds:
     cdef char *base             # owned mapping
     cdef size_t size
-    cdef int64_t *counter       # the last position taken
+    cdef Counters *counters
     cdef int64_t *joins         # changes whenever a worker starts
     cdef char *joined           # by worker
     cdef Progress *progress     # by shard
@@ -65,6 +71,9 @@ cdef class Rounds:
     cdef Outbox *outboxes       # by worker
 
     cpdef int64_t latest(self) noexcept
+    cpdef int64_t ordered(self) except -1
+    # The position, at most `limit`, up to which a shard has admitted all its rounds.
+    cdef int64_t _admitted_by(self, int shard, list workers, int64_t limit) except -1
     # A position of its own, for a write that belongs to no round.
     cdef int64_t take(self) noexcept nogil
     cdef int64_t version(self) noexcept nogil
@@ -75,9 +84,14 @@ cdef class Rounds:
                   size_t n) noexcept nogil
     cdef void seal(self, Outbox *outbox, uint32_t span) noexcept nogil
     cdef int64_t number(self, Outbox *outbox) noexcept nogil
+    # For a message with an overtakable run: the first before `seal`, the second after `number`.
+    cdef void expect_overtakable(self, int shard) noexcept nogil
+    cdef void place_overtakable(self, int shard, int64_t position) noexcept nogil
     cdef void mark_sent(self, Outbox *outbox, int shard, int64_t position) noexcept nogil
     # The link to this shard was closed, and what it held is lost.
     cdef void forget(self, Outbox *outbox, int shard) noexcept nogil
+    # This shard has died, so what it had parked will never run.
+    cdef void end_gap(self, int shard, uint32_t epoch) noexcept nogil
     cdef void mark_admitted(self, int shard, int64_t position) noexcept nogil
     # Both bounds are exclusive. `position` is set for IN_THE_OUTBOX.
     cdef Finding look(self, Outbox *outbox, int shard, uint32_t epoch, int64_t after,

@@ -8,7 +8,7 @@ from posix.mman cimport (
     MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap,
 )
 
-from actors.ipc.contention cimport Contention
+from actors.ipc.contention cimport Contention, contention_in
 from actors.ipc.delegations cimport Delegations, delegations_in, reset_worker
 from actors.ipc.hold_board cimport HoldTable
 from actors.ipc.move_targets cimport MoveTargets
@@ -35,6 +35,14 @@ cdef size_t RECEIVERS_MAX = <size_t>WORKERS_MAX + <size_t>SHARDS_MAX
 assert sizeof(Outbox) % <size_t>LINE_BYTES == sizeof(SharedState) % <size_t>LINE_BYTES == 0
 
 
+cdef int64_t raise_to(int64_t *at, int64_t value) noexcept nogil:
+    """An atomic maximum. Returns the result."""
+    cdef int64_t old = load(at)
+    while old < value and not swap_if(at, old, value):
+        old = load(at)
+    return max(old, value)
+
+
 def port_receiver(int shard):
     """The receiver index of a shard's own port. That of a worker is its own index."""
     return <int>WORKERS_MAX + shard
@@ -58,7 +66,7 @@ cdef class Rounds:
         if base == MAP_FAILED:
             raise MemoryError("cannot map shared memory for the workers' outboxes")
         self.base = <char *>base
-        self.counter = <int64_t *>self.base
+        self.counters = <Counters *>self.base
         self.joins = <int64_t *>(self.base + <size_t>LINE_BYTES)
         self.joined = <char *>(shared_state(self.base) + 1)
         self.progress = <Progress *>(self.base + header)
@@ -71,10 +79,10 @@ cdef class Rounds:
             munmap(self.base, self.size)
 
     cpdef int64_t latest(self) noexcept:
-        return load(self.counter)
+        return load(&self.counters.latest)
 
     cdef int64_t take(self) noexcept nogil:
-        return atomic_add(self.counter, 1)
+        return atomic_add(&self.counters.latest, 1)
 
     def timeline(self, clock=None):
         """A new handle on the times of these positions. `clock` replaces the system's in tests."""
@@ -105,33 +113,51 @@ cdef class Rounds:
         """Take a future position, skipping those before it. False if it is taken already."""
         cdef int64_t latest = self.latest()
         while latest < position:
-            if swap_if(self.counter, latest, position):
+            if swap_if(&self.counters.latest, latest, position):
                 return True
             latest = self.latest()
         return False
 
     def admitted(self, int shards):
         """The position up to which these shards have admitted everything. O(workers * shards)"""
-        cdef int64_t lowest = self.latest(), done, position = 0
-        cdef int shard, worker
+        cdef int64_t lowest = self.latest()
+        cdef int shard
         cdef list workers = self.workers()
         for shard in range(min(shards, <int>SHARDS_MAX)):
-            done = load(&self.progress[shard].admitted)
-            for worker in workers:
-                if may_have_round(self, shard, worker, done) and self.look(
-                    &self.outboxes[worker], shard, <uint32_t>self.progress[shard].epoch, done,
-                    lowest + 1, &position,
-                ) != NOTHING:
-                    lowest = min(lowest, done)
+            lowest = self._admitted_by(shard, workers, lowest)
         return lowest
 
-    def awaits_overtakable(self, int shards):
-        """Whether a shard has yet to admit a write that later ones may have overtaken. O(shards)"""
-        cdef Progress *row
-        for row in self.progress[:min(shards, <int>SHARDS_MAX)]:
-            if load(&row.overtakable) > load(&row.admitted):
-                return True
-        return False
+    cdef int64_t _admitted_by(self, int shard, list workers, int64_t limit) except -1:
+        cdef int64_t done = load(&self.progress[shard].admitted), position = 0
+        cdef int worker
+        for worker in workers:
+            if done < limit and may_have_round(self, shard, worker, done) and self.look(
+                &self.outboxes[worker], shard, <uint32_t>self.progress[shard].epoch, done,
+                limit + 1, &position,
+            ) != NOTHING:
+                return done
+        return limit
+
+    cpdef int64_t ordered(self) except -1:
+        """A position up to which no write has overtaken one that has yet to run. It never falls.
+
+        The replication stream may pass a stalled shard up to here, and so only writes up to here
+        are acknowledged (sessions/net/held). O(shards)
+        """
+        cdef int64_t lowest = self.latest()
+        cdef int shard, shards = <int>load(&self.counters.overtaken_shards)
+        cdef const Contention *contention = contention_in(self.base, self.size)
+        cdef const Progress *row
+        cdef list workers = None
+        for shard in range(shards):
+            row = &self.progress[shard]
+            if load(&row.unnumbered) or load(&row.overtakable) > load(&row.admitted):
+                workers = workers or self.workers()
+                lowest = self._admitted_by(shard, workers, lowest)
+        for shard in range(shards):     # afterwards, because a gap begins during an admission
+            if load(&contention[shard].gap_end) > lowest:
+                return load(&self.counters.ordered)
+        return raise_to(&self.counters.ordered, lowest)
 
     cdef int64_t version(self) noexcept nogil:
         return load(self.joins)
@@ -206,9 +232,17 @@ cdef class Rounds:
         cdef int64_t state = load(&outbox.state)
         cdef int64_t span = outbox.span
         if state < 0:
-            swap_if(&outbox.state, state, atomic_add(self.counter, span) - span + 1)
+            swap_if(&outbox.state, state, atomic_add(&self.counters.latest, span) - span + 1)
             state = load(&outbox.state)
         return state
+
+    cdef void expect_overtakable(self, int shard) noexcept nogil:
+        raise_to(&self.counters.overtaken_shards, shard + 1)
+        atomic_add(&self.progress[shard].unnumbered, 1)
+
+    cdef void place_overtakable(self, int shard, int64_t position) noexcept nogil:
+        raise_to(&self.progress[shard].overtakable, position)
+        atomic_add(&self.progress[shard].unnumbered, -1)
 
     cdef void mark_sent(self, Outbox *outbox, int shard, int64_t position) noexcept nogil:
         store(&outbox.addresses[shard].sent, position)
@@ -217,6 +251,10 @@ cdef class Rounds:
     cdef void forget(self, Outbox *outbox, int shard) noexcept nogil:
         store(&outbox.state, 0)
         store(&outbox.addresses[shard].sent, 0)
+
+    cdef void end_gap(self, int shard, uint32_t epoch) noexcept nogil:
+        if load(&self.progress[shard].epoch) == epoch:
+            store(&contention_in(self.base, self.size)[shard].gap_end, 0)
 
     # The shard's side
 
@@ -257,6 +295,7 @@ cdef class Rounds:
         cdef const Outbox *outbox
         cdef const Address *address
         cdef int shard
+        assert self.counters.ordered <= self.latest()
         for worker in self.workers():
             outbox = &self.outboxes[<int>worker]
             assert outbox.used <= <size_t>COPY_BYTES_MAX

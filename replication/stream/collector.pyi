@@ -23,7 +23,6 @@ class Collector:
     has_gap: bool
     lacks_rings: bool  # nothing is merged, because rings with earlier records have yet to come
     is_suspended: bool
-    is_watched: Callable[[], bool]
     on_poll: Callable[[], None] | None
     def __init__(
         self,

@@ -41,17 +41,15 @@ BURST_BYTES_MAX = 2 << 10
 IDLE_POLL_SECONDS = 0.25
 BLOCKED_POLLS_MAX = 60_000
 """After so many POLL_SECONDS, a transaction's missing part counts as lost."""
-LATE_POLLS_MAX = 5_000
-"""After so many, the stream stops waiting for a shard that admits no rounds, for that shard's
-transactions, or for a gap to end. Only the order of unanswered pipelines is lost by that."""
-URGENT_POLLS_MAX = 500
-"""The same if no such pipeline is in flight, or if a failover may follow."""
+LATE_POLLS_MAX = 500
+"""After so many, the stream stops waiting for a shard that admits no rounds, and for that shard's
+transactions. It then goes as far as `Rounds.ordered`, which covers every acknowledged write."""
 SHORT_POLLS_MAX = 50
 SHORT_BYTES_MIN = 4 << 20
 """The same when memory is short, once so many bytes are queued."""
 GAP_SECONDS_MAX = 10.0
 """For the replicas to get the remaining writes after a shard's crash, if `outlasts_shards`.
-The stream ends sooner at a transaction that stays incomplete for URGENT_POLLS_MAX."""
+The stream ends sooner at a transaction that stays incomplete for LATE_POLLS_MAX."""
 SHARD_EXITED = "a shard exited unexpectedly"
 
 
@@ -66,7 +64,6 @@ cdef class Collector:
     cdef public bint is_suspended   # it takes rings, but reads nothing
     cdef public bint lacks_rings    # likewise, because some with earlier records have yet to come
     cdef public bint outlasts_shards
-    cdef public object is_watched   # returns whether sentinels could start a failover
     cdef public object on_poll  # called after each one, and before one for a wake-up; or None
     cdef object _poller         # watches the shards' connections; None: the loop does
     cdef uint64_t _polls
@@ -83,8 +80,8 @@ cdef class Collector:
     cdef bint _is_impatient     # memory was short during this stall; see SHORT_POLLS_MAX
     cdef bint _asleep, _wakeups_requested
     cdef bint _was_busy         # since the timer was set
-    cdef uint64_t _blocked_on, _bridges
-    cdef int64_t _admitted, _blocked_polls, _late_polls, _bridge_polls
+    cdef uint64_t _blocked_on
+    cdef int64_t _admitted, _blocked_polls, _late_polls
     cdef int64_t _periods       # of POLL_SECONDS, for which the timer was set
     cdef int64_t _emitted_bytes  # since then
     cdef double _paced_at, _level   # of the leaky bucket
@@ -105,7 +102,6 @@ cdef class Collector:
         self._rings = {}
         self._drains = deque()
         self._cut = INT64_MAX
-        self.is_watched = bool
         self._periods = 1
         loop.add_reader(self._listener.fileno(), self._poll)
 
@@ -198,7 +194,8 @@ cdef class Collector:
             if self.is_suspended or self.lacks_rings:
                 return
             self.merger.keeps_cursors = self._on_merge is not None
-            data = self.merger.merge(limit, self._defers(), self._split_at())
+            # A crashed shard never ends its bridge.
+            data = self.merger.merge(limit, self._defers(), -1 if self.has_gap else self._cut)
             self._check_progress()
         except (StreamBroken, OSError) as error:
             self.close()
@@ -224,28 +221,21 @@ cdef class Collector:
         self._check_memory()
         # A shard wakes us before it has marked its round as admitted. If that round has the only
         # open position, its records can overtake nothing, so a held reply need not wait for that.
-        if latest == admitted + 1 and self.on_poll is not None:
+        if self.has_gap or (latest == admitted + 1 and self.on_poll is not None):
             return latest
-        return latest if self._gives_up(self._late_polls) or self.has_gap else admitted
+        if self._gives_up(self._late_polls):
+            return max(admitted, self._rounds.ordered())
+        return admitted
 
-    cdef bint _gives_up(self, int64_t polls) except -1:
+    cdef bint _gives_up(self, int64_t polls) noexcept:
         """Whether acknowledged writes have waited long enough, after so many polls."""
-        if polls <= URGENT_POLLS_MAX or self._is_impatient:
-            return self._is_impatient
-        return (polls > LATE_POLLS_MAX or self.is_urgent or self.is_watched()
-                or not (self.merger.gaps or self._rounds.awaits_overtakable(self.shards)))
+        return polls > LATE_POLLS_MAX or self._is_impatient
 
     cdef bint _defers(self) except -1:
         return self._gives_up(max(self._late_polls, self._blocked_polls))
 
-    cdef int64_t _split_at(self) except -2:
-        """The stamp from which the merger is to emit the writes that it holds for a gap."""
-        if not self.merger.gaps or self.merger.bridges != self._bridges:
-            self._bridges, self._bridge_polls = self.merger.bridges, 0
-        return -1 if self._gives_up(self._bridge_polls) else self._cut
-
     cdef _check_memory(self):
-        polls = max(self._late_polls, self._blocked_polls, self._bridge_polls)
+        polls = max(self._late_polls, self._blocked_polls)
         if polls <= SHORT_POLLS_MAX or self.is_urgent:
             self._is_impatient = False
         elif not self._is_impatient and self.merger.queued_bytes >= SHORT_BYTES_MIN:
@@ -274,7 +264,7 @@ cdef class Collector:
             raise StreamBroken(SHARD_EXITED)
         if not self._blocked_on or self.merger.blocked_on != self._blocked_on:
             self._blocked_on, self._blocked_polls = self.merger.blocked_on, 0
-        elif self._blocked_polls > (URGENT_POLLS_MAX if self.has_gap else BLOCKED_POLLS_MAX):
+        elif self._blocked_polls > (LATE_POLLS_MAX if self.has_gap else BLOCKED_POLLS_MAX):
             raise StreamBroken("a cross-shard transaction did not commit on all its shards")
 
     cdef _stay_awake(self):
@@ -300,7 +290,6 @@ cdef class Collector:
         self._timer = None
         self._blocked_polls += self._periods
         self._late_polls += self._periods
-        self._bridge_polls += self._periods
         if self._was_busy:      # drains keep the rings empty
             self._stay_awake()
         self._poll()

@@ -13,9 +13,7 @@ class Merger:
     Each write has a stamp, which is its position in the order that all shards share.
     """
 
-    def __init__(
-        self, table: NativeTable, queue_bytes_max: int = ..., bridge_bytes_max: int = ...
-    ) -> None: ...
+    def __init__(self, table: NativeTable, queue_bytes_max: int = ...) -> None: ...
     def add(self, ring: Ring) -> None:
         """Add a shard's ring buffer, which is then read until it is closed and empty."""
 

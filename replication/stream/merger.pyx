@@ -20,8 +20,7 @@ Contract
 6. Other records are copied without parsing. The output never ends inside a transaction.
 7. A long queue goes out over several calls, so that it is never in memory twice.
 8. While any ring has a gap (shards/execution/batch/overtaking), the output is held back. It then
-   goes out as one transaction, the *bridge*. A bridge is split where `merge` is told to, and when
-   it gets too large.
+   goes out as one transaction, the *bridge*. A bridge is split only where `merge` is told to.
 """
 
 cimport cython
@@ -53,7 +52,6 @@ from shards.memory.moves cimport (
 
 cdef enum:
     QUEUE_BYTES_MAX = 512 << 20     # held up in all queues, besides the largest record of each
-    BRIDGE_BYTES_MAX = 16 << 20     # a replica needs up to twice a transaction's size to apply it
     MARK_BYTES = 23                 # up to its arguments
     KEEP_BYTES = 1 << 20            # a larger buffer is freed when it is empty
 
@@ -199,7 +197,7 @@ cdef class Merger:
     cdef size_t argc            # so far; 0: there is none
     cdef int64_t database       # selected in the stream; -1: unknown
     cdef size_t commands        # written of the current transaction
-    cdef size_t queue_bytes_max, bridge_bytes_max
+    cdef size_t queue_bytes_max
     cdef size_t out_bytes_max   # in this merge
     cdef readonly size_t queued_bytes, emitted_bytes
     cdef readonly int64_t merged
@@ -214,9 +212,7 @@ cdef class Merger:
     cdef object bridge_cursors  # in front of it
     cdef object were_alive      # its result in this merge; None until that is needed
 
-    def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX,
-                  size_t bridge_bytes_max=BRIDGE_BYTES_MAX):
-        self.bridge_bytes_max = bridge_bytes_max
+    def __cinit__(self, NativeTable table not None, size_t queue_bytes_max=QUEUE_BYTES_MAX):
         self.table = table
         self.broadcasts = bytes([command.is_broadcast for command in table.table])
         self.queues = []
@@ -352,7 +348,7 @@ cdef class Merger:
     cdef size_t _hold_bridge(self, int64_t split_at) except? 0:
         """Return how many bytes at the end of the output have to wait for the gaps to end."""
         cdef size_t held = self.out.used - self.bridge_start
-        if self.merged >= split_at != INT64_MAX or held > self.bridge_bytes_max:
+        if self.merged >= split_at != INT64_MAX:
             self._end_bridge()
             self._begin_bridge(self.bridge_stamp)
             return 0

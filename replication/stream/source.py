@@ -44,7 +44,7 @@ class Stream:
     ) -> None:
         self._directory = boot.directory
         self._table = table
-        self._rounds, self._health = boot.rounds, boot.health
+        self._rounds = boot.rounds
         self._shards = len(boot.topology.shards)
         self._loop = loop
         self._emit = emit
@@ -154,7 +154,7 @@ class Stream:
 
     def _configure(self, collector: Collector) -> None:
         collector.is_urgent, collector.outlasts_shards = self._is_urgent, self._outlasts_shards
-        collector.on_poll, collector.is_watched = self._on_poll, self._health.has_sentinels
+        collector.on_poll = self._on_poll
         collector.keep_rings(self._merged if self._is_urgent else None)
 
     def _merged(self, data: bytes) -> None:

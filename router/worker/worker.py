@@ -179,7 +179,7 @@ class Worker(Host):
         self.leaving: asyncio.Task[None] | None = None
         self.guard: Guard | None = None  # None in the replicator, which accepts all commands
         if boot.index != REPLICATOR:
-            self.holding = Holding(self, boot.health, index, self.settings)
+            self.holding = Holding(self, boot.health, boot.rounds, index, self.settings)
             self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor, self.holding)
             keyspace = KeyspaceView(boot, self.transactions)
             self.polls = Polls(self, boot, self.table, self._live_counters(), keyspace)
@@ -353,6 +353,8 @@ class Worker(Host):
             case "topology":
                 topology = Topology.of(message)
                 self.install(topology)
+                if self.holding is not None:
+                    self.holding.refresh()
                 if self.spinning is not None:
                     self.spinning.follow(topology)
                 self.worker_count = len(topology.workers)

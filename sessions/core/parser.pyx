@@ -64,18 +64,21 @@ cdef uint32_t FLAG_NO_AUTH = F.NO_AUTH
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_DATA = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
+cdef uint32_t FLAGS_WRITES = F.WRITE | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_WITHOUT_DATA = F.LOADING | F.STALE
 assert F.MAY_REPLICATE | F.NO_MANDATORY_KEYS == PUBLISHING_FLAGS
 
 
 cdef inline void note_exposure(Session session, uint32_t flags) noexcept:
     """For a command that shards execute. PUBLISH, DEBUG and SCRIPT LOAD reveal no write."""
+    session.unplaced_writes += flags & FLAGS_WRITES != 0
     if likely(flags & FLAGS_DATA or not flags & FLAGS_WITHOUT_DATA):
         expose(session, EXPOSED_BY_REPLY)
 
 
 cdef int note_exec_exposure(Session session) except -1:
     cdef const CommandSpec *spec
+    session.unplaced_writes += session.waiting.flags & FLAGS_WRITES != 0
     if likely(session.waiting.flags & FLAGS_DATA != 0) or session.watched:
         expose(session, EXPOSED_BY_REPLY)
         return 0

@@ -146,6 +146,8 @@ cdef class ClientState:
     cdef bint sent_bulk                     # since the ring was last empty
     cdef int64_t write_place                # see router/worker/dispatch/stream_order
     cdef bint spans_shards                  # it has pipelined behind a write to another shard
+    cdef int64_t written_at                 # the position of its answered writes, apart from:
+    cdef uint64_t unplaced_writes           # those that were in no plain run; see sessions/net/held
     cdef int32_t publisher                  # the shard that may have its messages in flight
     # output
     cdef Output output

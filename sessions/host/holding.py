@@ -1,8 +1,9 @@
-"""Implements min-sync-replicas in a worker: replies wait until replicas confirm the writes.
+"""Decides when a process holds its replies for the replicas' sake.
 
-This module sets the policy: when replies must wait, for how long, and when to refuse commands
-because replicas are missing or silent. The waiting replies are kept in sessions/net/held, and the
-confirmations arrive through actors/ipc/confirmations.
+With min-sync-replicas, they wait until replicas confirm the writes. This module says for how long,
+and when to refuse commands because replicas are missing or silent. On any other primary with a
+replication stream, a write's reply waits only until the stream may pass it. The waiting replies are
+kept in sessions/net/held, and the confirmations arrive through actors/ipc/confirmations.
 """
 
 from __future__ import annotations
@@ -15,11 +16,14 @@ from sessions.net.held import HeldReplies
 
 if TYPE_CHECKING:
     from actors.ipc.health import Health
+    from actors.ipc.rounds import Rounds
     from protocol.settings.typed import ConfigValues
     from sessions.host.barriers import Barriers
 
 WATCH_SECONDS: Final = 0.05
 """The polling interval for held replies, in case the replicator is down and sends no wake-up."""
+ORDER_POLL_SECONDS: Final = 0.001
+"""No shard announces that another process's pipeline has run, so an idle process polls."""
 
 logger = logging.getLogger("shardis")
 
@@ -31,8 +35,11 @@ class Holding:
     `worker` is the worker's index, and `settings` is the live configuration.
     """
 
-    def __init__(self, host: Barriers, health: Health, worker: int, settings: ConfigValues) -> None:
+    def __init__(
+        self, host: Barriers, health: Health, rounds: Rounds, worker: int, settings: ConfigValues
+    ) -> None:
         self._host = host
+        self._rounds = rounds
         self._health = health
         self._faults = health.faults
         board = self._board = health.confirmations
@@ -46,6 +53,7 @@ class Holding:
         self.replies = HeldReplies(
             board, worker, host.dispatcher, self._watch_later, host.acks.nudge
         )
+        self.replies.on_unordered = self._poll_later
         host.acks.report_confirmations(worker, self._woken)
 
     @property
@@ -96,6 +104,8 @@ class Holding:
             replies.turn_on()
             host.reactor.held = replies
             host.acks.nudge()
+        if is_primary and settings.get("has-replicator"):
+            replies.rounds, host.reactor.held = self._rounds, replies
         was_empty = replies.is_empty
         self._release()
         if host.reactor.held is None:
@@ -105,9 +115,12 @@ class Holding:
         # The lease lasts while a replica is receiving, however long a large write takes.
         if not self._board.has_lease and (count := replies.expire(self._timeout_us)):
             logger.warning("Disconnected %d clients whose replies no replica confirmed", count)
+        if not (is_primary and settings.get("has-replicator")):
+            replies.rounds = None
         if not (is_wanted and is_primary):
             replies.turn_off()
-            if replies.is_empty and was_empty:  # the last held replies have been flushed
+            # By then, the last held replies have been flushed.
+            if replies.rounds is None and replies.is_empty and was_empty:
                 host.reactor.held = None
         if not was_empty:
             host.schedule_flush()
@@ -133,6 +146,16 @@ class Holding:
             self.on_change()
         else:
             self._release()
+
+    def _poll_later(self) -> None:
+        self._host.loop.call_later(ORDER_POLL_SECONDS, self._poll)
+
+    def _poll(self) -> None:
+        self._release()
+        self._host.schedule_flush()
+        self.replies.is_polled = not (self.replies.is_empty or self.replies.is_on)
+        if self.replies.is_polled:
+            self._poll_later()
 
     def _watch_later(self) -> None:
         self._host.loop.call_later(WATCH_SECONDS, self._watch)

@@ -23,7 +23,9 @@ cdef size_t send_directly(Session session, const char *data, size_t n) noexcept:
     if not (is_plain(session) and isinstance(session.driver, Reactor)):
         return 0
     cdef Reactor reactor = session.driver
-    if reactor.held is not None or reactor.before_output is not None or (
+    if reactor.held is not None and reactor.held.may_hold(session):
+        return 0
+    if reactor.before_output is not None or (
             session.fd < len(reactor.tls_streams) and reactor.tls_streams[session.fd] is not None):
         return 0
     cdef ssize_t sent = c_send(session.fd, data, n, MSG_NOSIGNAL | MSG_DONTWAIT)

@@ -2,6 +2,7 @@ from collections.abc import Callable
 from typing import Final, final
 
 from actors.ipc.confirmations import Confirmations
+from actors.ipc.rounds import Rounds
 from sessions.core.dispatcher import Dispatcher
 
 SESSION_HELD_BYTES_MAX: Final[int]
@@ -11,12 +12,16 @@ SENTINEL_CHANNEL: Final[bytes]
 
 @final
 class HeldReplies:
-    """Holds back a worker's client output until replicas confirm the writes (min-sync-replicas).
+    """Holds back a worker's client output while replicas lack a write, or cannot get it yet.
 
-    When output is held while `is_watched` is false, it sets `is_watched` and calls `on_held`.
+    When it holds output for min-sync-replicas while `is_watched` is false, it sets that and calls
+    `on_held`. `is_polled` and `on_unordered` do the same for output that waits for `rounds`.
     `nudge` tells the replicator that a shard has made progress.
     """
 
+    rounds: Rounds | None
+    on_unordered: Callable[[], object]
+    is_polled: bool
     is_watched: bool
     session_bytes_max: int
     bytes_max: int

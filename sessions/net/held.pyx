@@ -27,6 +27,11 @@ CONGESTED_INPUT_BYTES_MAX = 8 << 10
 """While the stream is congested, a client that has sent more waits for the next confirmation."""
 SENTINEL_CHANNEL = b"__sentinel__:hello"
 
+cdef enum:
+    NO_TICKET = -1
+    # After so long, rule 2 stops the input of its clients. Their writes pile up in the replicator.
+    STALLED_US = 10_000
+
 cdef uint8_t PLACE_ADMIN = Place.ADMIN.value
 
 
@@ -49,7 +54,7 @@ cdef class Backlog:
 cdef class Stretch:
     cdef Backlog backlog
     cdef size_t size
-    cdef int64_t ticket, since_us
+    cdef int64_t ticket, position, since_us
 
 
 cdef size_t ready_bytes(const Output *output, bint *is_whole) noexcept:
@@ -102,21 +107,25 @@ cdef class HeldReplies:
 
     cdef size_t sendable(self, Session session) except? 0:
         cdef Backlog backlog = self.backlogs.get(session) if self.backlogs else None
-        cdef int64_t ticket = 0
-        cdef bint is_whole = True, must_wait = False
+        cdef int64_t ticket = NO_TICKET, position = 0
+        cdef bint is_whole = True
         cdef size_t fresh = 0
-        if self.is_on and session.id and may_reveal(session):
-            ticket = word_load(&self.words.written)
-            if not self._is_confirmed(ticket):
-                word_swap(self.is_waiting, True)    # first, or the wake-up could be missed
-                must_wait = not self._is_confirmed(ticket)
+        if likely(not self.may_hold(session)):
+            return SIZE_MAX
+        if self.is_on:
+            if session.id and may_reveal(session):
+                ticket = word_load(&self.words.written)
+        elif self.rounds is not None and session.id and not session.debugs:
+            position = self.rounds.latest() if session.unplaced_writes else session.written_at
+        cdef bint must_wait = not self._may_go(ticket, position)
         fresh = ready_bytes(&session.output, &is_whole)
         if backlog is not None:
             fresh -= backlog.released + backlog.held
         if fresh and is_whole and is_idle(session):
             clear_exposure(session)
+            session.unplaced_writes = 0
         if fresh and must_wait:
-            self._hold(session, backlog, fresh, ticket)
+            self._hold(session, backlog, fresh, ticket, position)
             return 0 if backlog is None else backlog.released
         if likely(backlog is None):
             return SIZE_MAX
@@ -128,6 +137,27 @@ cdef class HeldReplies:
         self.bytes += fresh
         return backlog.released
 
+    cdef bint may_hold(self, Session session) noexcept:
+        return (self.is_on or session.unplaced_writes or session.written_at > self.ordered
+                or len(self.backlogs))
+
+    cdef bint _may_go(self, int64_t ticket, int64_t position) except -1:
+        if ticket == NO_TICKET:
+            return self._is_ordered(position)
+        if self._is_confirmed(ticket):
+            return True
+        word_swap(self.is_waiting, True)    # first, or the wake-up could be missed
+        return self._is_confirmed(ticket)
+
+    cdef bint _is_ordered(self, int64_t position) except -1:
+        if position > self.ordered and self.rounds is not None:
+            self.ordered = self.rounds.ordered()
+        return position <= self.ordered or self.rounds is None
+
+    cdef bint _awaits_replicas(self) except -1:
+        cdef Stretch stretch
+        return self.is_on or any([stretch.ticket != NO_TICKET for stretch in self.stretches])
+
     cdef bint _is_confirmed(self, int64_t ticket) except -1:
         return (
             ticket <= word_load(&self.words.confirmed)
@@ -136,19 +166,26 @@ cdef class HeldReplies:
             and self.generation == word_load(&self.words.generation)
         )
 
-    cdef int _hold(self, Session session, backlog, size_t n, int64_t ticket) except -1:
+    cdef int _hold(self, Session session, backlog, size_t n, int64_t ticket,
+                   int64_t position) except -1:
         cdef Backlog own = backlog
         if own is None:
             own = self.backlogs[session] = Backlog.__new__(Backlog)
             own.session = session
-        if own.last is None or own.last.ticket != ticket:
+        if own.last is None or own.last.ticket != ticket or own.last.position != position:
             own.last = Stretch.__new__(Stretch)
             own.last.backlog, own.last.ticket, own.last.since_us = own, ticket, self.board.now_us()
+            own.last.position = position
             self.stretches.append(own.last)
         own.last.size += n
         own.held += n
         self.bytes += n
-        return self._watch()
+        if ticket != NO_TICKET:
+            return self._watch()
+        if not self.is_polled:
+            self.is_polled = True
+            self.on_unordered()
+        return 0
 
     cdef int _watch(self) except -1:
         if word_load(&self.words.wants_nudge) and word_swap(&self.words.wants_nudge, False):
@@ -175,6 +212,8 @@ cdef class HeldReplies:
                 and self.is_on and self.board.now_us() < word_load(&words.lease_us))
 
     cdef bint note_read(self, Session session, size_t n) except -1:
+        if not self.is_on:
+            return self.is_stalled and self.blocks_input(session)
         if self.inputs_after != word_load(&self.words.confirmed) and not self.inputs:
             self.inputs_after, self.input_bytes = word_load(&self.words.confirmed), 0
         self.input_bytes += n
@@ -187,13 +226,13 @@ cdef class HeldReplies:
         return self.blocks_input(session)
 
     cdef bint blocks_input(self, Session session) except -1:
-        if is_far_ahead(session):
+        if self.is_on and is_far_ahead(session):
             return True
         if self.inputs and self.inputs.get(session, 0) > CONGESTED_INPUT_BYTES_MAX:
             return True
         cdef Backlog backlog = self.backlogs.get(session)
         return backlog is not None and backlog.held > 0 and (
-            backlog.held > self.session_bytes_max or self.bytes > self.bytes_max)
+            self.is_stalled or backlog.held > self.session_bytes_max or self.bytes > self.bytes_max)
 
     cdef int forget(self, Session session) except -1:
         cdef Backlog backlog = self.backlogs.pop(session, None)
@@ -219,8 +258,9 @@ cdef class HeldReplies:
 
     def turn_on(self):
         cdef Session session
-        if self.is_empty:
+        if not self._awaits_replicas():
             self.generation = word_load(&self.words.generation)
+        if self.is_empty:
             self.backlogs.clear()
         self.is_on = True
         self.board.start_counting()
@@ -247,27 +287,32 @@ cdef class HeldReplies:
                         session.mark_dirty()
                 self.inputs.clear()
         if unlikely(generation != self.generation):
-            self.abandon(in_flight=self.is_on)
+            if self._awaits_replicas():
+                self.abandon(in_flight=self.is_on)
             self.generation = generation
+        self.is_stalled = False
         while self.stretches:
             stretch = self.stretches[0]
             backlog = stretch.backlog
             if backlog.session is not None:
-                if not self._is_confirmed(stretch.ticket):
-                    word_swap(self.is_waiting, True)
-                    if not self._is_confirmed(stretch.ticket):
-                        break
+                if not self._may_go(stretch.ticket, stretch.position):
+                    self.is_stalled = (
+                        stretch.ticket == NO_TICKET and now_us - stretch.since_us > STALLED_US)
+                    break
                 backlog.released += stretch.size
                 backlog.held -= stretch.size
                 if backlog.last is stretch:
                     backlog.last = None
                 backlog.session.mark_dirty()
                 self.bytes -= stretch.size
-                self.waits += 1
-                self.wait_us += now_us - stretch.since_us
+                if stretch.ticket != NO_TICKET:
+                    self.waits += 1
+                    self.wait_us += now_us - stretch.since_us
             self.stretches.popleft()
 
     def expire(self, int64_t timeout_us):
+        if not self._awaits_replicas():
+            return 0
         count = self._close_until(self.board.now_us() - timeout_us)
         self.timeouts += count
         return count
@@ -301,8 +346,8 @@ cdef class HeldReplies:
         cdef int64_t ticket = 0
         sizes = dict.fromkeys(self.backlogs, 0)
         for stretch in self.stretches:
-            assert stretch.size > 0 and stretch.ticket >= ticket
-            ticket = stretch.ticket
+            assert stretch.size > 0 and (stretch.ticket >= ticket or stretch.ticket == NO_TICKET)
+            ticket = max(ticket, stretch.ticket)
             if stretch.backlog.session is not None:
                 sizes[stretch.backlog.session] += stretch.size
         assert sum(sizes.values()) == self.bytes

@@ -22,7 +22,7 @@ cdef class Reactor(Poller):
     cdef public object on_more    # has `go_on` called soon; None: nobody waits meanwhile
     cdef bint more_due          # it has been asked to
     cdef public object before_output    # called before clients are written to; None: nobody cares
-    cdef public HeldReplies held        # None unless min-sync-replicas is in effect
+    cdef public HeldReplies held        # None unless one of its rules is in effect
     cdef readonly Intake intake
     cdef readonly SendBudget send_budget
     cdef readonly int receive_bytes     # the size of each socket's receive buffer; 0: autotuned

@@ -715,6 +715,8 @@ cdef class Reactor(Poller):
         cdef Session session
         cdef bint gathered
         while True:
+            if unlikely(self.held is not None) and self.held.is_polled:
+                self.held.release()
             gathered = self._release()
             if not self.dispatcher.dirty and not self.dispatcher.receive_due:
                 break

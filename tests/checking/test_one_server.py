@@ -17,7 +17,7 @@ from tests.support import backups
 from tests.support.patience import until
 from tests.support.processes import stopped
 from tests.support.replicas import OK, ManualReplica, call, follow, info, pid_of, running
-from tests.support.resp_client import parse
+from tests.support.resp_client import encode, parse
 from tests.support.soak import scaled
 
 WRITERS, DEPTH = 4, 12
@@ -113,6 +113,38 @@ def test_a_replica_sees_only_prefixes(shards):
         assert len(writers.histories) == WRITERS
         assert all(model.length_of(one) == one.sent for one in writers.histories.values())
         assert model.states > 500
+
+
+@pytest.mark.parametrize(
+    ("options", "seconds"),
+    [(("--min-replicas-to-write", "1"), 1), pytest.param((), 7, marks=pytest.mark.long)],
+)
+def test_a_stall_keeps_pipelines_in_order_and_no_acknowledged_write_from_a_replica(
+    options, seconds
+):
+    with running(*options, shards=2) as primary, running(shards=1) as replica:
+        follow(replica, primary)
+        first, second, counter = "a", "b", "{b}counter"  # only the first is on shard 1
+
+        def replicated():
+            return plain(parse(call(replica, "MGET", first, second, counter)))
+
+        with primary.client(60) as piper, primary.client(60) as other:
+            until(lambda: other.call("SET", counter, 0) == OK)
+            for _ in range(2):  # the first pipeline shows that this client's writes span shards
+                assert piper.pipeline([("SET", first, 0), ("SET", second, 0)]) == [OK, OK]
+            with stopped(pid_of(primary, "shard1")):
+                assert other.call("INCR", counter) == b":1\r\n"
+                piper.send(encode("SET", first, 1) + encode("SET", second, 1))
+                until(lambda: call(primary, "GET", second) == b"$1\r\n1\r\n")
+                other.send(encode("INCR", counter))
+                until(lambda: call(replica, "GET", counter) == b"$1\r\n1\r\n")
+                time.sleep(seconds)
+                assert replicated() == ["0", "0", "1"]
+                assert other.read_until_quiet(0) == b""
+            # A stall of seconds disconnects the clients whose writes are in flight.
+            assert other.closed if seconds > 5 else other.read_reply() == b":2\r\n"
+        until(lambda: replicated() == ["1", "1", "2"])
 
 
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.long), 2])

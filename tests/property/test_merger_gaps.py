@@ -71,8 +71,8 @@ def test_overlapping_gaps_become_one_transaction(seed):
     assert any(len(unit) > 1 for unit in seen)
 
 
-def stalled(**limits):
-    merger = Merger(TABLE, **limits)
+def stalled():
+    merger = Merger(TABLE)
     parked, other = join(merger), join(merger)
     write(other, 1)
     mark(parked, 2, GAP_BEGINS)
@@ -80,18 +80,6 @@ def stalled(**limits):
     assert merger.merge(3) == SELECT_0 + sets(1)
     assert merger.queued_bytes >= len(sets(3))
     return merger, parked, other
-
-
-def test_a_bridge_is_split_only_beyond_its_size_limit():
-    merger, parked, other = stalled(bridge_bytes_max=len(sets(3, 4)))
-    write(other, 4)
-    assert merger.merge(4) == b""
-    write(other, 5)
-    assert merger.merge(5) == MULTI + sets(3, 4, 5) + EXEC
-    write(other, 6)
-    write(parked, 7)
-    mark(parked, 7, GAP_ENDS)
-    assert merger.merge(7) == MULTI + sets(6, 7) + EXEC
 
 
 def test_a_bridge_is_split_once_a_cut_has_been_merged():

@@ -73,7 +73,7 @@ class WorkerProcess(Worker, SimHost):
         self.boot = boot
         self.settings.update(server.config.values, **server.replication.boot_settings)
         if not isinstance(self, Replicator):
-            self.holding = Holding(self, boot.health, boot.worker.index, self.settings)
+            self.holding = Holding(self, boot.health, boot.rounds, boot.worker.index, self.settings)
         self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor, self.holding)
         self.control = Requests(self.loop, server.loop, partial(server.answer, boot.worker.index))
 

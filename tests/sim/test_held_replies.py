@@ -364,7 +364,9 @@ def test_turning_it_off_keeps_the_promise_for_held_replies(server, replica, is_c
         replica.transport.resume_reading()
     server.run_until(lambda: writer.unknown or writer.replies)
     assert writer.replies == [ONE] * is_confirmed
-    server.run_until(lambda: all(one.host.reactor.held is None for one in server.workers))
+    server.run_until(
+        lambda: all(h.replies.is_empty and not h.replies.is_on for h in server.holdings)
+    )
 
 
 def test_the_other_replica_gets_batches_but_wait_does_not_wait_for_them(server, replica):

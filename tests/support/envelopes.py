@@ -36,7 +36,7 @@ REQUEST_HEADER = struct.Struct("=B3xII12x")  # kind, epoch, runs
 RUN = struct.Struct("=IIIIIQIHHBB2x6x")
 TRANSACTION = struct.Struct("=QQq")  # id, number, time
 COMMAND = struct.Struct("=IIIHH")
-REPLY_HEADER = struct.Struct("=BxHIIQ")  # kind, messages answered, epoch, parts, durable
+REPLY_HEADER = struct.Struct("=BxHIIQq")  # kind, messages answered, epoch, parts, durable, position
 CANCEL = struct.Struct("=BB2xIII")  # kind, action, epoch, client, sequence
 READ = struct.Struct("=B3xIQ")  # kind, epoch, bytes
 PART = struct.Struct("=IIIIIBB2x")
@@ -174,7 +174,7 @@ def read_replies(data: bytes) -> tuple[int, list[Part]]:
 
     The epoch identifies the shard process, and changes when the shard restarts.
     """
-    kind, _, epoch, count, _ = REPLY_HEADER.unpack_from(data)
+    kind, _, epoch, count, _, _ = REPLY_HEADER.unpack_from(data)
     assert kind == MESSAGE_REPLIES
     at = REPLY_HEADER.size
     parts = []
@@ -199,7 +199,7 @@ def replies(epoch: int, parts: Iterable[Part], durable: int = 0) -> bytes:
     shard's AOF, or 0 without an AOF.
     """
     packed = [part.packed() for part in parts]
-    return REPLY_HEADER.pack(MESSAGE_REPLIES, 1, epoch, len(packed), durable) + b"".join(packed)
+    return REPLY_HEADER.pack(MESSAGE_REPLIES, 1, epoch, len(packed), durable, 0) + b"".join(packed)
 
 
 def cancelled(data: bytes) -> int | None:

@@ -234,6 +234,7 @@ cdef class WorkerDispatcher(WorkerState):
             self.run_only_reads = True
         self.run_count += 1
         self.run_writes |= (spec.flags & FLAGS_WRITES) != 0
+        session.unplaced_writes -= (spec.flags & FLAGS_WRITES) != 0
         self.run_only_reads &= spec.flags & FLAGS_READS == FLAG_READONLY
         self.run_end = raw + length
         return TAKEN

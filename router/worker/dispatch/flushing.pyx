@@ -101,6 +101,8 @@ cdef int64_t number_round(WorkerState worker, bint group_leaves) noexcept:
             header.epoch = state.epoch
             header.runs = state.runs
             header.first = worker.order - span
+            if unlikely(state.overtakable):
+                worker.sequencer.expect_overtakable(i)
             worker.sequencer.add(worker.outbox, i, state.epoch, state.batch.data,
                                  0 if unlikely(state.loans.count) else state.batch.used)
         i = next_filled(worker, i)
@@ -158,8 +160,7 @@ cdef bint send_batch(WorkerState worker, int32_t shard, int64_t position) except
     (<RequestHeader *>state.batch.data).position = position
     if unlikely(state.overtakable):
         state.overtakable = False
-        worker.sequencer.progress[shard].overtakable = max(
-            position, worker.sequencer.progress[shard].overtakable)
+        worker.sequencer.place_overtakable(shard, position)
     if unlikely(state.loans.count):
         link.send_lent(state.batch.data, state.batch.used, &state.loans)
     else:

@@ -5,7 +5,7 @@ import logging
 from router.worker.dispatch.reply_merging import EnvelopeError
 from sessions.stats.disconnections import close_for_output
 
-from libc.stdint cimport int32_t, uint8_t, uint32_t, uintptr_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uintptr_t
 from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link, Message, message_move_zmq, message_release, zmq_message_close
@@ -235,7 +235,8 @@ cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) ex
                 raise EnvelopeError("reply chunk is shorter than its command times")
             part.bytes -= slow_count(&part) * sizeof(SlowCommand)
         if likely(part.client < worker.slots_size and worker.slots[part.client] != NULL):
-            take_reply(worker, <Session>worker.slots[part.client], shard, &part, data)
+            take_reply(
+                worker, <Session>worker.slots[part.client], shard, &part, data, header.position)
         elif part.client == <uint32_t>INVALIDATIONS or part.client == <uint32_t>FORWARDS:
             take_push(worker, shard, part.client, data, part.bytes)
         elif part.client == <uint32_t>CLAIMS:
@@ -249,7 +250,7 @@ cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) ex
 
 
 cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHeader *part,
-                    const char *data) except -1:
+                    const char *data, int64_t position) except -1:
     cdef ShardState *state = &worker.shards[shard]
     cdef Output *output
     cdef size_t sent = 0
@@ -264,7 +265,10 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     cdef Pending *pending = ring_at(&session.ring, part.sequence)
     if unlikely(pending.shard != shard or pending.done or part.commands > pending.commands):
         raise EnvelopeError(f"wrong shard or status in reply to request {part.sequence}")
+    if pending.writes:
+        session.written_at = max(session.written_at, position)
     if unlikely(part.flags & PART_ELSEWHERE):
+        session.unplaced_writes += 1
         if session.attention & ATTENTION_SCRIPT and part.bytes:
             part.flags &= ~<uint8_t>PART_ELSEWHERE
             take_returned_pipeline(worker, session, data, part.bytes)

@@ -9,7 +9,7 @@ which commits after its position, and a run that is likely to wait. Later reques
 the same shard, or into the same open bundle.
 """
 
-from libc.stdint cimport int32_t, int64_t, uint32_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint32_t
 
 from actors.ipc.contention cimport Contention
 from protocol.native cimport likely
@@ -47,6 +47,6 @@ cdef inline bint some_have_gaps(Bundler bundler) noexcept:
     """O(shards)"""
     cdef const Contention *row
     for row in bundler.contention[:bundler.batches.shard_count]:
-        if row.has_gap:
+        if row.gap_end == INT64_MAX:
             return True
     return False

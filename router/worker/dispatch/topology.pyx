@@ -80,6 +80,7 @@ cdef tuple detach_shard(WorkerState worker, int32_t shard):
     worker.links[shard] = None
     worker.bulk_links[shard] = None
     worker.sequencer.forget(worker.outbox, shard)
+    worker.sequencer.end_gap(shard, state.epoch)
     state.up = state.coupled = False
     state.batch.used = 0
     loans_release(&state.loans)

@@ -124,7 +124,7 @@ cdef inline void begin_message(Answers answers) noexcept:
 
 cdef inline ReplyHeader header_for(Answers answers, uint32_t parts) noexcept:
     return ReplyHeader(kind=MESSAGE_REPLIES, reserved=0, messages=0, epoch=answers.epoch,
-                       parts=parts, durable=answers.durable)
+                       parts=parts, durable=answers.durable, position=answers.store.position)
 
 
 cdef void append_entries(Buffer *out, uint32_t client, Buffer *entries) noexcept:

@@ -38,7 +38,7 @@ cdef void wrap_as_replies(Buffer *message) noexcept:
     cdef PartHeader part = part_of(FORWARDS, n)
     cdef ReplyHeader header = ReplyHeader(
         kind=MESSAGE_REPLIES, reserved=0, messages=0, epoch=(<ForwardHeader *>message.data).epoch,
-        parts=1, durable=0)
+        parts=1, durable=0, position=0)
     buffer_reserve(message, head)
     memmove(message.data + head, message.data + sizeof(ForwardHeader), n)
     memcpy(message.data, &header, sizeof(header))
@@ -60,6 +60,7 @@ cdef bint merge(Buffer *message, const char *data, size_t n) noexcept:
         header.messages += added.messages
         header.parts += added.parts
         header.durable = added.durable
+        header.position = added.position
         buffer_append(message, data + sizeof(ReplyHeader), n - sizeof(ReplyHeader))
         return True
     if first == MESSAGE_REPLIES and second == MESSAGE_CLAIM:

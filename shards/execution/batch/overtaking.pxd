@@ -7,6 +7,7 @@ by position. A write that is parked enters it later. So while a shard has such a
 - The merger turns everything from the start of a gap to its end into one transaction, so a replica
   never shows the later write without the earlier one (replication/stream/merger).
 - Workers send no further overtakable runs, so that the gap ends (dispatch/stream_order).
+- No write is acknowledged meanwhile, since replicas cannot get it yet (`Rounds.ordered`).
 """
 
 from libc.string cimport memset

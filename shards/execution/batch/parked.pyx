@@ -273,7 +273,7 @@ cdef inline void count_overtakable(ParkedRuns parks, int change) noexcept:
     parks.overtakable += change
     if had_gap != (parks.overtakable != 0):
         if parks.contention != NULL:
-            parks.contention.has_gap = not had_gap
+            parks.contention.gap_end = parks.store.position if had_gap else INT64_MAX
         log_gap(parks.store, not had_gap)
 
 

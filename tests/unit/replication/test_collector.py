@@ -155,6 +155,7 @@ def test_a_shortage_of_memory_ends_the_wait_for_a_slow_shard(
 ) -> None:
     monkeypatch.setattr(PRESSURE, "poll", lambda: level)
     rig.rounds.latest.return_value, rig.rounds.admitted.return_value = 9, 0
+    rig.rounds.ordered.return_value = 9
     rig.emitted.clear()
     written = b""
     for _ in range(megabytes):

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replication.stream.collector import URGENT_POLLS_MAX, Collector
+from replication.stream.collector import LATE_POLLS_MAX, Collector
 from replication.stream.endpoint import stream_path
 from replication.stream.recording import Recording
 from tests.property.test_merger import EXEC, MULTI, SELECT_0, number_of
@@ -49,7 +49,7 @@ class Rig:
     def write(self, shard, stamp, number, data):
         self.shards[shard]._producer.add(stamp, number, 0, 0, data)
 
-    def wait(self, polls=URGENT_POLLS_MAX + 5):
+    def wait(self, polls=LATE_POLLS_MAX + 5):
         for _ in range(polls):
             self.collector._on_timer()
 
@@ -66,7 +66,7 @@ def rig(number):
             shard.stop()
 
 
-@pytest.mark.parametrize("polls", [1, URGENT_POLLS_MAX + 5], ids=["kill", "stall, then kill"])
+@pytest.mark.parametrize("polls", [1, LATE_POLLS_MAX + 5], ids=["kill", "stall, then kill"])
 @pytest.mark.parametrize("in_group", [False, True])
 def test_no_later_write_goes_out(rig, in_group, polls):
     if in_group:
