@@ -43,6 +43,8 @@ class Order:
 
     checks: Sequence[Step] = ()
     """May refuse the change. They can run several times, and must change only `Change.values`."""
+    probes: Sequence[Step] = ()
+    """Refuse now what a stage would refuse, for a change that has to wait. They keep nothing."""
     waits: Sequence[AsyncStep] = ()
     """Wait until the change is possible, or refuse it."""
     stages: Sequence[Stage] = ()
@@ -57,6 +59,11 @@ class Order:
         """Raise SetError if a component refuses the change."""
         for check in self.checks:
             check(change)
+
+    def probe(self, change: Change) -> None:
+        """Raise SetError if the change could not be staged now."""
+        for probe in self.probes:
+            probe(change)
 
     async def apply(self, change: Change) -> None:
         """Carry out a change that has passed `check`. Raises SetError."""

@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from actors.system.descriptors import fit_maxclients
+from router.common import listeners
 from router.config.change import Change, Order, Stage, Step
+from router.config.directives import DIRECTIVES, IRREVERSIBLE
+from router.config.scopes import LOGIN
 from router.control.aof_switch import AofSwitch
 from router.control.group.membership.addresses import check_addresses
 from router.control.lifecycle.workers import apply_worker_count, check_worker_count
@@ -18,8 +21,19 @@ from router.control.shape.shard_count import ShardCount
 from sessions.stats.slowlog import DIRECTIVES as SLOW_LOG
 
 if TYPE_CHECKING:
-    from protocol.settings.typed import ConfigValues
+    from protocol.settings.typed import ConfigValues, DirectiveName
     from router.control.components import Components
+
+ACCESS: Final[frozenset[DirectiveName]] = frozenset(
+    {
+        *("requirepass", "protected-mode", "acl-pubsub-default", *listeners.DIRECTIVES),
+        *(*LOGIN, "sentinel-auth-user", "sentinel-auth-pass", "cluster-bus-port-protected-mode"),
+        *(one.name for one in DIRECTIVES if one.name.startswith(("tls-", "dashboard-"))),
+    }
+)
+"""The directives that decide who can get in. They are safe only in the combination that was set."""
+DEFERRED: Final = ACCESS | {one.name for one in DIRECTIVES if IRREVERSIBLE in one.marks}
+"""The directives that wait for a new AOF or a resize, since no rollback undoes a login either."""
 
 
 def config_set_order(parts: Components) -> Order:
@@ -43,6 +57,7 @@ def config_set_order(parts: Components) -> Order:
             ),
             _with_values(bus.check if bus else None),
         ),
+        probes=(_with_values(endpoint.probe), _with_values(parts.settings.probe)),
         waits=(
             # Keep this last. After another await, a rewrite could be moving the AOF's files again,
             # or a crash could have left a transaction that only the AOF can resolve.
@@ -70,7 +85,8 @@ def config_set_order(parts: Components) -> Order:
             lambda _: parts.stats.monitor.apply(config.subset(SLOW_LOG)),
         ),
         follow_ups=(
-            partial(parts.users.apply_password, parts.acl),
+            # A password applies before a port opens, or protected mode ends.
+            partial(parts.users.apply_password, parts.acl, is_removal=False),
             shards.set_mode,
             lambda _: parts.acl.log.trim(config["acllog-max-len"]),
             # An automatic maxmemory depends on that mode, and is broadcast with the rest.
@@ -78,6 +94,8 @@ def config_set_order(parts: Components) -> Order:
             partial(_broadcast, parts),
             # From here on, all processes have the new values.
             lambda _: endpoint.hand_over(),
+            # It is removed only after whatever replaces it, such as a narrower `bind`.
+            partial(parts.users.apply_password, parts.acl, is_removal=True),
             aof.sync,
             lambda _: parts.replication.reconfigure(),
             lambda _: parts.saver.reconfigure(),

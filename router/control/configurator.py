@@ -20,10 +20,11 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
 from router.config.change import Change, Order
-from router.config.directives import BY_NAME, IRREVERSIBLE, lookup
+from router.config.directives import lookup
 from router.config.scopes import SHARED
 from router.config.sizing import AUTO, asks_for_auto
 from router.config.values import names_in
+from router.control.config_order import DEFERRED
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.sync_target import SyncTarget
@@ -231,14 +232,14 @@ class Configurator:
         """Apply checked `changes`, all or none. Raises SetError.
 
         A resize or a new AOF can only fail after the commit. So the directives that a rollback
-        would not undo wait until those have succeeded. A password cannot wait, because the same
-        change may open a port.
+        would not undo wait until those have succeeded. Until then, clients get in exactly as before.
         """
         before = {name: self._setting(name) for name in names_in(changes)}
-        was_auto, login = self.reshaper.active, self.acl.default.definition()
+        was_auto = self.reshaper.active
         may_fail_late = "shards" in changes or changes.get("appendonly")
-        late = {name for name in before if may_fail_late and IRREVERSIBLE in BY_NAME[name].marks}
+        late = before.keys() & DEFERRED if may_fail_late else set()
         first, last = _only(changes, before.keys() - late), _only(changes, late)
+        self.order.probe(Change(last))
         try:
             await self.order.apply(Change(first, in_exec, keeps_users, is_partial=bool(last)))
             if last:
@@ -248,8 +249,6 @@ class Configurator:
             await self._roll_back(_only(before, old), in_exec)
             if was_auto != self.reshaper.active:
                 await self._roll_back({"shards": AUTO if was_auto else before["shards"]}, in_exec)
-            if "requirepass" in changes and not keeps_users:
-                await self.users.restore_passwords(self.acl, login)
             raise
 
     def _setting(self, name: DirectiveName) -> Any:

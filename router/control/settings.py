@@ -40,6 +40,10 @@ class RouterSettings:
             with contextlib.suppress(OSError):  # already logged
                 self.adjust_oom_score(self._config.values)
 
+    def probe(self, changes: ConfigValues) -> None:
+        """Raise SetError if the dashboard could not listen where `changes` says."""
+        self._dashboard.probe(changes)
+
     def apply(self, changes: ConfigValues) -> None:
         """Apply the directives in `changes` to the router, all or none. Raises SetError."""
         causes = [name for name in changes if name in DESCRIPTORS]

@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller, ChangeUsers
 from protocol.errors import CommandError
-from protocol.settings.words import bytes_of, text_of
+from protocol.settings.words import text_of
 from protocol.version import NEW_COMMANDS
 from router.config.change import Change
-from router.control.group.shared_config.users import is_credential
 from router.control.supervisor.supervisor import Supervisor
 from sessions.acl.accounts import DEFAULT_USER
 
@@ -67,19 +66,17 @@ class UserChanges:
             self.sharing.require_shared_user(user)
         return self.sharing.state.shared_rules(user)
 
-    async def apply_password(self, acl: Acl, change: Change) -> None:
-        """Give the default user the `requirepass` of a committed CONFIG SET."""
-        if "requirepass" in change.values and not change.keeps_users:
+    async def apply_password(self, acl: Acl, change: Change, *, is_removal: bool) -> None:
+        """Give the default user the `requirepass` of a committed CONFIG SET.
+
+        With `is_removal`, only an empty one is applied, and otherwise only a real one.
+        """
+        if "requirepass" not in change.values or change.keeps_users:
+            return
+        if is_removal != bool(change.values["requirepass"]):
             if rules := self.shared_rules(DEFAULT_USER):
                 acl.set_user(DEFAULT_USER, rules)
             await self.publish_users(acl.set_password(change.values["requirepass"]))
-
-    async def restore_passwords(self, acl: Acl, definition: Sequence[str]) -> None:
-        """Give the default user the passwords of an earlier `definition` again."""
-        old = [*filter(is_credential, definition)]
-        if old != [*filter(is_credential, acl.default.definition())]:
-            rules = [b"resetpass", *map(bytes_of, old)]
-            await self.publish_users(acl.set_user(DEFAULT_USER, rules))
 
     def require_known_commands(self, rules: Iterable[bytes]) -> None:
         """Raise CommandError if another server of the group may be unable to apply ACL `rules`.

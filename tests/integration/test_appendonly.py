@@ -7,8 +7,10 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -685,6 +687,37 @@ def test_a_config_set_whose_aof_fails_changes_nothing_else(tmp_path: Path, fault
         with server.client() as other:
             assert other.call("AUTH", "new").startswith(b"-WRONGPASS")
             assert other.call("AUTH", "old") == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("password", ["new", ""])
+def test_a_config_set_whose_aof_fails_admits_nobody_meanwhile(
+    tmp_path: Path, faults: Path, password: str
+) -> None:
+    faults.write_text(f"open {errno.EROFS} appendonlydir\n")
+    with started(ours(tmp_path)) as server, server.client() as client, server.client() as guest:
+        assert client.call("CONFIG", "SET", "requirepass", "old") == b"+OK\r\n"
+        assert guest.call("RESET") == b"+RESET\r\n"
+        setting = "CONFIG", "SET", "appendonly", "yes", "requirepass", password
+        with ThreadPoolExecutor(1) as pool:
+            failing = pool.submit(client.pipeline, [list(setting)] * 10)
+            while not failing.done():
+                assert guest.call("AUTH", "default", "new").startswith(b"-WRONGPASS")
+        assert all(b"Unable to turn on AOF" in reply for reply in failing.result())
+        faults.unlink()
+        assert client.call(*setting) == b"+OK\r\n"
+        assert guest.call("AUTH", "default", "new") == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("directive", ["port", "dashboard-port"])
+def test_a_config_set_with_a_busy_port_begins_no_aof(tmp_path: Path, directive: str) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as busy,
+        started(ours(tmp_path)) as server,
+        server.client() as client,
+    ):
+        reply = client.call("CONFIG", "SET", "appendonly", "yes", directive, busy.getsockname()[1])
+        assert b"Unable to listen on this port" in reply
+        assert not list(tmp_path.rglob("*.aof"))
 
 
 def test_a_config_set_whose_aof_fails_evicts_nothing(tmp_path: Path, faults: Path) -> None:

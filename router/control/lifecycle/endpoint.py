@@ -9,6 +9,8 @@ The change takes three steps, so that a failure leaves the current sockets in us
 
 from __future__ import annotations
 
+import contextlib
+import socket
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -70,6 +72,13 @@ class Endpoint:
             except tls_context.TlsError:
                 raise _not_tls(changes) from None
 
+    def probe(self, changes: ConfigValues) -> None:
+        """Raise SetError if the sockets or certificates that `changes` needs are unusable now."""
+        if changes.keys() & {*listeners.DIRECTIVES, *tls_context.DIRECTIVES, *tls_context.OUTGOING}:
+            self.check_outgoing(changes)
+            self.stage(changes)
+            self.abandon()
+
     def stage(self, changes: ConfigValues) -> None:
         """Bind the sockets and load the certificates that `changes` needs, without using them yet.
 
@@ -108,7 +117,7 @@ class Endpoint:
         """Switch the router to the sockets and TLS context that `stage` prepared.
 
         Update the configuration first. Child processes that are already running get the sockets
-        only when `hand_over` is called.
+        only when `hand_over` is called, but the replaced ones stop listening in all of them now.
         """
         change, plan = self._prepared, self._supervisor.plan
         if change.tls_files is not None:
@@ -123,6 +132,10 @@ class Endpoint:
             settings = self._config.values
             change.given_up = self._listeners.commit(change.sockets, settings)
             change.given_up += self._members.commit(change.members, settings)
+            # The other new values, such as `protected-mode no`, are not meant for these sockets.
+            for listener in change.given_up:
+                with contextlib.suppress(OSError):  # `stage` may have stopped it already
+                    listener.shutdown(socket.SHUT_RDWR)
 
     async def set_primary_port(self, is_open: bool) -> bool:
         """Open or close the `primary-port` listener in all workers.

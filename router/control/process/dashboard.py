@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from router.common import log
-from router.common.listeners import PORTS, ListenError, Listeners
+from router.common.listeners import PORTS, ListenError, Listeners, Staged
 from router.common.log import logger
 from router.config import Config, set_failed
 from sessions.net import tls_context
@@ -85,27 +85,36 @@ class Dashboard:
     def open(self) -> None:
         """Bind dashboard-port, if it is set. On failure, log it and run without a dashboard."""
         with contextlib.suppress(ListenError):
-            self._listen(self._config.values)
+            self._commit(self._stage(self._config.values))
+
+    def probe(self, changes: ConfigValues) -> None:
+        """Raise SetError if `apply` would now."""
+        if staged := self._stage_for(changes):
+            staged.abandon()
 
     def apply(self, changes: ConfigValues) -> None:
         """Apply a CONFIG SET to the dashboard, restarting it if its address or TLS settings change.
 
         If the new address cannot be bound, raise SetError and leave the dashboard running.
         """
+        if staged := self._stage_for(changes):
+            self._commit(staged)
+            self._end()
+        self._changed.set()  # `run` wakes up only after the caller has committed the new values
+
+    def _stage_for(self, changes: ConfigValues) -> Staged | None:
+        """Bind the sockets for a CONFIG SET, if it restarts the dashboard. Raises SetError."""
         before = self._config.values
         renewed = before["tls-port"] and not tls_context.DIRECTIVES.isdisjoint(changes)
         missing = "dashboard-port" in changes and not self._listeners.sockets  # it may be free now
         different = any(changes.get(name, before[name]) != before[name] for name in ANEW)
-        if different or missing or renewed:
-            try:
-                self._listen({**before, **changes})
-            except ListenError:
-                named = "dashboard-port" if "dashboard-port" in changes else "dashboard-bind"
-                raise set_failed(
-                    named, "Unable to listen on this port. Check server logs."
-                ) from None
-            self._end()
-        self._changed.set()  # `run` wakes up only after the caller has committed the new values
+        if not (different or missing or renewed):
+            return None
+        try:
+            return self._stage({**before, **changes})
+        except ListenError:
+            named = "dashboard-port" if "dashboard-port" in changes else "dashboard-bind"
+            raise set_failed(named, "Unable to listen on this port. Check server logs.") from None
 
     async def run(self) -> None:
         """Keep the dashboard running for the lifetime of the server."""
@@ -125,19 +134,21 @@ class Dashboard:
             for listener in self._listeners.sockets:
                 listener.close()
 
-    def _listen(self, values: ConfigValues) -> None:
-        """Switch to the configured sockets. On failure, keep the old ones and raise ListenError."""
+    def _stage(self, values: ConfigValues) -> Staged:
+        """Bind the configured sockets. On failure, keep the old ones and raise ListenError."""
         port = values["dashboard-port"]
         settings: ConfigValues = {**values, "bind": values["dashboard-bind"]}
         for name in PORTS.values():
             settings[name] = port if name == "port" else 0
         self._listeners.backlog = values["tcp-backlog"]
         try:
-            staged = self._listeners.stage(settings)
+            return self._listeners.stage(settings)
         except ListenError:
             logger.error("The dashboard cannot listen on port %d", port)
             raise
-        for listener in self._listeners.commit(staged, settings):
+
+    def _commit(self, staged: Staged) -> None:
+        for listener in self._listeners.commit(staged, self._config.values):
             listener.close()
 
     def _start(self) -> None:

@@ -63,11 +63,11 @@ class Router:
         scheduler = Scheduler()
         scheduler.wait_for = self.awaited("wait for AOF files")
         sockets = Mock(abandon=self.step("close new sockets"))
-        listeners = Mock(stage=self.step("bind", sockets), commit=self.step("use sockets", []))
+        old = [Mock(shutdown=self.step("stop old socket"))]
+        listeners = Mock(stage=self.step("bind", sockets), commit=self.step("use sockets", old))
         members = Mock(stage=Mock(return_value=[]), commit=Mock(return_value=[]))
         place = Mock(claim_for=self.step("claim"), hold=self.step("hold"), stay=self.step("stay"))
         acl = Mock(log=Mock(trim=self.step("trim ACL log")))
-        acl.default.definition.return_value = ["on", "nopass"]
         acl.set_password.return_value = {"op": "users", "changed": [1], "removed": []}
         self.parts = SimpleNamespace(
             config=config,
@@ -141,20 +141,27 @@ def router_with(monkeypatch, tmp_path):
 
 
 ALL = "port 7001 dir new requirepass secret appendfsync always io-workers 1 shards 3"
-COMMITTED = ["store", "hold", "use sockets", "bus", "slow log"]
-PUBLISHED = ["users", "shard mode", "trim ACL log", "auto maxmemory", "broadcast"]
+ACCESS = "requirepass x port 7001 protected-mode no tls-auth-clients no masterauth x"
+PROBED = ["bind", "close new sockets"]
+COMMITTED = ["store", "hold", "bus", "slow log"]
+PUBLISHED = ["shard mode", "trim ACL log", "broadcast"]
 FINISHED = ["replication", "saver", "drain", "resize workers", "resize shards"]
 TURNING_ON = [
-    *("wait for AOF files", "bind", "claim", "dashboard", "AOF on", *COMMITTED, *PUBLISHED),
-    *("hand over sockets", "sync-all-logs", *FINISHED, "keep slot map", "begin AOF"),
+    *(*PROBED, "wait for AOF files", "claim", "dashboard", "AOF on", *COMMITTED, *PUBLISHED),
+    *("sync-all-logs", *FINISHED, "keep slot map", "begin AOF"),
 ]
 TURNING_OFF = [
-    *("await outcomes", "wait for AOF files", "needs logs?", "bind", "claim", "dashboard"),
-    *("AOF off", *COMMITTED, *PUBLISHED, "hand over sockets", *FINISHED),
+    *(*PROBED, "await outcomes", "wait for AOF files", "needs logs?", "claim", "dashboard"),
+    *("AOF off", *COMMITTED, *PUBLISHED, *FINISHED),
 ]
 STAYING_ON = [
-    *("wait for AOF files", "bind", "claim", "dashboard", "stay", *COMMITTED, *PUBLISHED),
-    *("hand over sockets", "sync-all-logs", *FINISHED),
+    *(*PROBED, "wait for AOF files", "claim", "dashboard", "stay", *COMMITTED, *PUBLISHED),
+    *("sync-all-logs", *FINISHED),
+]
+OPENING = [
+    *("bind", "claim", "dashboard", "store", "use sockets", "stop old socket", "bus", "slow log"),
+    *("users", "trim ACL log", "auto maxmemory", "broadcast", "hand over sockets"),
+    *("replication", "saver"),
 ]
 SWITCHES = [("no", "yes", TURNING_ON), ("yes", "no", TURNING_OFF), ("yes", "yes", STAYING_ON)]
 each_switch = pytest.mark.parametrize(("old", "new", "order"), SWITCHES, ids=["on", "off", "same"])
@@ -175,7 +182,7 @@ def assert_rolled_back(router, before):
 def test_a_change_of_everything_takes_its_steps_in_order(router_with, old, new, order):
     router = router_with(old)
     router.set(f"{ALL} appendonly {new}")
-    assert router.events == order
+    assert router.events == [*order, *OPENING]
     assert router.config["appendonly"] == (new == "yes")
     assert router.broadcasts[0].items() <= router.config.values.items()
 
@@ -212,13 +219,8 @@ def test_nothing_else_runs_between_the_last_wait_and_the_commit(router_with, old
     ("step", "error", "blamed", "undone"),
     [
         ("bind", ListenError("tcp"), "port", []),
-        ("claim", DirectoryInUse(Path("new"), "Redis"), "dir", ["close new sockets", "hold"]),
-        (
-            "dashboard",
-            set_failed("dashboard-port", "in use"),
-            "dashboard-port",
-            ["close new sockets", "hold"],
-        ),
+        ("claim", DirectoryInUse(Path("new"), "Redis"), "dir", ["hold"]),
+        ("dashboard", set_failed("dashboard-port", "in use"), "dashboard-port", ["hold"]),
     ],
 )
 def test_a_refused_stage_abandons_the_earlier_ones_and_changes_nothing(
@@ -238,6 +240,18 @@ def test_a_refused_stage_abandons_the_earlier_ones_and_changes_nothing(
     router.events.clear()
     router.set("timeout 5")
     assert not {"use sockets", "hold", "AOF on", "AOF off", "begin AOF"} & {*router.events}
+
+
+@pytest.mark.parametrize(
+    ("step", "error"),
+    [("claim", DirectoryInUse(Path("new"), "Redis")), ("dashboard", set_failed("port", "no"))],
+)
+def test_a_refused_stage_closes_the_new_sockets(router_with, step, error):
+    router = router_with("no")
+    router.failures[step] = error
+    with pytest.raises(SetError):
+        router.set("port 7001 dir new")
+    assert sorted(router.events[router.events.index(step) + 1 :]) == ["close new sockets", "hold"]
 
 
 @pytest.mark.parametrize("part", ["resizer", "auto_maxmemory", "bus"])
@@ -297,16 +311,22 @@ def test_a_late_failure_has_applied_nothing_irreversible(router_with, line, step
     router = router_with("no")
     router.failures[step] = error
     with pytest.raises(SetError):
-        router.set(f"maxmemory 1mb {line} timeout 1 hz 20")
+        router.set(f"maxmemory 1mb {line} timeout 1 hz 20 {ACCESS}")
     assert {name for one in router.broadcasts for name in one} == {line.split()[0], "hz"}
+    assert not {"users", "use sockets"} & {*router.events}
+
+
+def test_a_password_is_removed_only_after_the_old_sockets(router_with):
+    router = router_with("no")
+    asyncio.run(router.configurator.change([(b"requirepass", b""), (b"bind", b"127.0.0.1")]))
+    assert router.events[-5:-2] == ["broadcast", "hand over sockets", "users"]
 
 
 def test_irreversible_directives_follow_the_aof_and_the_shards(router_with):
     router = router_with("no")
     router.set(f"maxmemory 1mb {ALL} appendonly yes")
-    first = [step for step in TURNING_ON if step != "auto maxmemory"]
-    assert router.events[: len(first)] == first
-    assert router.broadcasts[1:] == [{"maxmemory": 1 << 20}]
+    assert router.events == [*TURNING_ON, *OPENING]
+    assert router.broadcasts[1:] == [{"maxmemory": 1 << 20, "port": 7001, "requirepass": "secret"}]
 
 
 def test_an_aof_that_cannot_be_rolled_back_has_begun(router_with):
@@ -328,7 +348,8 @@ def test_a_directory_that_vanishes_during_the_wait_changes_nothing(
     router.parts.scheduler.wait_for.side_effect = lambda _: (tmp_path / "new").rmdir()
     with pytest.raises(SetError, match=r"'dir'\) - No such file"):
         router.set(f"{ALL} appendonly {new}")
-    assert not {"bind", "claim", "AOF on", "AOF off", "stay"} & {*router.events}
+    assert router.events[:2] == PROBED
+    assert not {"bind", "claim", "AOF on", "AOF off", "stay"} & {*router.events[2:]}
     assert router.config.values == before
 
 
