@@ -58,6 +58,13 @@ def has_spaces(text: bytes) -> bool:
     return any(byte in SPACES for byte in text)
 
 
+def pattern_covers(wide: bytes, narrow: bytes) -> bool:
+    """Whether `wide` surely matches all that `narrow` does: it is equal, or a prefix and a star."""
+    prefix = wide.removesuffix(b"*")
+    is_plain = prefix != wide and not any(byte in b"*?[\\" for byte in prefix)
+    return wide == narrow or (is_plain and narrow.startswith(prefix))
+
+
 @dataclass(slots=True)
 class Selector:
     """An ACL selector: a set of allowed commands, and the keys and channels they may use."""
@@ -184,19 +191,29 @@ class Selector:
         self.rules.append(sign + rule)
 
     def covers(self, other: Selector, catalog: Catalog) -> bool:
-        """Whether this selector surely allows all that `other` does. Patterns must be equal."""
-        has_keys = self.all_keys or (
-            not other.all_keys
-            and all(not access & ~self.keys.get(key, 0) for key, access in other.keys.items())
+        """Whether this selector surely allows all that `other` does."""
+        has_keys = self.all_keys or all(
+            any(not access & ~own and pattern_covers(x, key) for x, own in self.keys.items())
+            for key, access in other.key_patterns().items()
         )
-        has_channels = self.all_channels or (
-            not other.all_channels and other.channels.keys() <= self.channels.keys()
+        has_channels = self.all_channels or all(
+            any(pattern_covers(x, channel) for x in self.channels)
+            for channel in other.channel_patterns()
         )
         has_firsts = all(
             self.commands & catalog.bits_of([name]) or set(words) <= set(self.firsts.get(name, ()))
             for name, words in other.firsts.items()
         )
         return has_keys and has_channels and has_firsts and not other.commands & ~self.commands
+
+    def key_patterns(self) -> dict[bytes, int]:
+        return {b"*": BOTH} if self.all_keys else self.keys
+
+    def channel_patterns(self) -> list[bytes]:
+        return [b"*"] if self.all_channels else list(self.channels)
+
+    def allowed_commands(self, catalog: Catalog) -> int:
+        return self.commands & ~catalog.bits_of(self._withheld(catalog))
 
     # Descriptions
 
@@ -236,8 +253,7 @@ class Selector:
         """Return this selector in the compact form that permission checks use (sessions/acl)."""
         bits: bytes | None = None
         if self.commands != catalog.everything:
-            total = self.commands & ~catalog.bits_of(self._withheld(catalog))
-            total &= (1 << catalog.commands) - 1
+            total = self.allowed_commands(catalog) & (1 << catalog.commands) - 1
             bits = total.to_bytes(catalog.commands // 8 + 1, "little")
         return (
             bits,

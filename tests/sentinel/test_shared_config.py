@@ -310,14 +310,42 @@ def test_files_that_switch_to_cache_databases_retire_the_old_policy(fleet):
         assert one.ask("CONFIG GET cache-databases")[1] == "allkeys-lru 1"
 
 
+def redeploy(group, server, text, *, is_wiped):
+    server.process.terminate()
+    server.process.wait(120)
+    if is_wiped:
+        wipe(server)
+    server.file.write_text(text)
+    restart(group, server)
+
+
+def test_new_machines_withdraw_rights_and_undo_no_command(fleet):
+    def permitted(*calls):
+        return [{one.ask(f"ACL DRYRUN app {x}") == "OK" for one in order} for x in calls]
+
+    old = "user app on >p ~* &news &old +@read +@write +publish (~log +incr +ping)"
+    new = "user app on >p ~app:* ~log &news +@read +set +del +publish (~log +incr) +flushall"
+    group = Group(fleet, lines=[(*ON, "handover-on-sigterm yes", old)] * 3)
+    order = settle(group)[::-1]
+    templates = {one: one.file.read_text().replace(old, new) for one in order}
+    assert order[0].ask("ACL SETUSER app -del -flushall &extra +echo") == "OK"
+    group.until(lambda: "granted app" in (order[0].directory / SHARED_FILE).read_text())
+    removed = "GET other", "PUBLISH old m", "LPUSH app:1 x", "PING"
+    for one in order:
+        settle(group)
+        assert permitted(*removed) == [{True}] * 4
+        redeploy(group, one, templates[one], is_wiped=True)
+    group.until(lambda: permitted(*removed) == [{False}] * 4)
+    assert permitted("SET app:1 x", "INCR log", "PUBLISH extra m", "ECHO x") == [{True}] * 4
+    assert permitted("DEL app:1", "FLUSHALL") == [{False}] * 2
+    group.until(lambda: "in effect for user 'app'" in doctor(order[0]))
+    assert order[0].ask("CONFIG REWRITE") == "OK"
+    group.until(lambda: not any("shared_config_unfiled" in info(one) for one in order))
+
+
 def test_files_revoke_and_no_outdated_file_undoes_that(fleet):
     def start_with(server, text, *, is_wiped):
-        server.process.terminate()
-        server.process.wait(120)
-        if is_wiped:
-            wipe(server)
-        server.file.write_text(text)
-        restart(group, server)
+        redeploy(group, server, text, is_wiped=is_wiped)
 
     def logins(name):
         return [logs_in(one, name, "p") for one in order]

@@ -85,7 +85,7 @@ def sync_guarantee(reading: Reading) -> Iterator[Finding]:
 
 @check("drift")
 def drift(reading: Reading) -> Iterator[Finding]:
-    """The members differ in users or settings, or a file has a revoked grant"""
+    """The members differ in users or settings, or their files and users differ"""
     for text in with_prefix(reading.info, "shared_config_drift").values():
         if " differs in " in text:
             remedy = (
@@ -105,6 +105,13 @@ def drift(reading: Reading) -> Iterator[Finding]:
             "It is ignored, unless all members lose their data directories. Run CONFIG REWRITE or "
             "ACL SAVE, or edit the files, which clears this warning at the next start. To grant it "
             "again, use ACL SETUSER or ACL LOAD.",
+        )
+    if users := reading.info.get("shared_config_unfiled"):
+        yield advice(
+            f"No member's files match the passwords and permissions in effect for {users}.",
+            "Files on new machines add no permission, and remove none that only a command gave. "
+            "Check ACL GETUSER. To apply the files, run ACL LOAD or ACL SETUSER. To keep what is "
+            "in effect, run ACL SAVE or CONFIG REWRITE on every member, and update your templates.",
         )
 
 

@@ -15,6 +15,7 @@ merge. This module does no I/O. The keys and their values are:
                       entries and follow their files (see local_values.py)
     filed NAME FACET  "all" if all members' files have had this property, and no value if only
                       some have (see revocations.py)
+    granted NAME      the permissions that all members' files have given a user (see file_grants.py)
     withdrawn NAME FACET HASH
                       no value. A command has restricted the property that a file had, by its hash
     settled           no value. All servers have stored the changes up to its timestamp
@@ -35,6 +36,7 @@ FLUSH: Final = "flush"
 ACL_LOAD: Final = "acl-load"
 RETIRED: Final = "retired "
 FILED: Final = "filed "
+GRANTED: Final = "granted "
 WITHDRAWN: Final = "withdrawn "
 SETTLED: Final = "settled"
 

@@ -5,7 +5,8 @@
    removal is a local edit, so one broken file cannot take the group's users.
 3. A member on a new volume sees no edit. So the ledger marks each facet that is in the files, and
    one that was in all of them and is now in none is removed. If only some files had it, that also
-   takes an edit, because replacing those machines must lose nothing.
+   takes an edit, because replacing those machines must lose nothing. A file that ACL LOAD has read
+   stands for all. Permissions are followed right by right (file_grants.py).
 4. Files rotate passwords freely: a password that they drop is not revoked.
 5. A rollback of all files restores a user that files deleted. It also restores a revoked password,
    if the user would otherwise be left with one that has gone from all files.
@@ -18,12 +19,11 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from protocol.settings.words import bytes_of
-from router.acl.rules import RuleError, Rules
+from router.acl.rules import Rules
 from router.control.group.shared_config import local_values, users
+from router.control.group.shared_config.file_grants import NOTHING, FileGrants, Loss
 from router.control.group.shared_config.ledger import (
     ACL_LOAD,
     DROPPED,
@@ -55,12 +55,14 @@ class Filed(NamedTuple):
     gone: set[str]  # the facets that have been taken out of the files, and are in none now
     replaced: set[str]  # those of them that were in all files
     is_edited: bool  # this member has seen an edit
+    has_credentials: bool  # some file lets the user log in
+    loss: Loss | None
 
 
-@dataclass(eq=False, repr=False)
 class Revocations:
-    _ledger: Ledger
-    _rules: Rules
+    def __init__(self, ledger: Ledger, rules: Rules) -> None:
+        self._ledger = ledger
+        self._grants = FileGrants(ledger, rules)
 
     def admitted(self, name: str, facets: Facets, known: Facets) -> Facets:
         """Return a file's version of a user, without the grants that the group has revoked.
@@ -91,6 +93,7 @@ class Revocations:
         `files` are this member's, and `marked` is that user's part of `marks`.
         """
         ledger = self._ledger
+        self._grants.note_command(name, before.get(RULES, NOTHING), after.get(RULES, NOTHING))
         for facet in before.keys() & after.keys() & {ENABLED, RULES}:
             if before[facet] == after[facet]:
                 continue
@@ -103,6 +106,29 @@ class Revocations:
             for facet in sorted(filter(is_credential, marked)):
                 if facet not in after and users.key_of(name, facet) not in ledger.entries:
                     ledger.put(users.key_of(name, facet), REMOVED)
+
+    def note_load(self, files: View) -> None:
+        """Record the users that ACL LOAD has read from this member's `files` as being in all."""
+        known = users.users_in(self._ledger)
+        for name, facets in users.by_user(files.items()).items():
+            self._mark(name, known.get(name, {}), set(facets.items()), set(facets.items()))
+            self._grants.note_load(name, facets[RULES])
+
+    def unlike_files(self, files: Sequence[View], present: Mapping[str, Facets]) -> list[str]:
+        """Return the users in `present` that none of the `files` defines as they are."""
+        members = [users.by_user(one.items()) for one in files]
+        return [
+            name
+            for name, user in sorted(present.items())
+            if all(user != one.get(name) for one in members)
+            if not any(self._is_alike(user, one[name]) for one in members if name in one)
+        ]
+
+    def _is_alike(self, first: Facets, second: Facets) -> bool:
+        one, other = first[RULES], second.get(RULES, NOTHING)
+        return first == second | {RULES: one} and not (
+            self._allows_more(RULES, one, other) or self._allows_more(RULES, other, one)
+        )
 
     def compare_files(
         self,
@@ -145,10 +171,19 @@ class Revocations:
             missing = {x for x in filed if (x, known.get(x, YES)) not in anywhere}
             replaced = {x for x in missing if marked.get(x) == IN_ALL}
             gone = replaced | (missing & _edited_out(edits.get(name)))
-            if gone or (common and (known or is_loaded) and not users.effective(known)):
+            permissions = (one.get(name, {}).get(RULES, NOTHING) for one in members)
+            loss = self._grants.observe(name, permissions) if anywhere else None
+            if gone or loss or (common and (known or is_loaded) and not users.effective(known)):
                 user = {x: text for x, text in lines[0] if not is_credential(x)} | dict(common)
                 suspects[name] = Filed(
-                    bool(anywhere), dict(common), user, gone, replaced, name in edits
+                    is_anywhere=bool(anywhere),
+                    common=dict(common),
+                    user=user,
+                    gone=gone,
+                    replaced=replaced,
+                    is_edited=name in edits,
+                    has_credentials=bool(_credentials(dict(anywhere))),
+                    loss=loss,
                 )
         return suspects
 
@@ -195,13 +230,15 @@ class Revocations:
     ) -> Facets:
         """Return `user` with the facets that are gone replaced by those common to all files.
 
-        The last password stays, and so do the `needed` ones, unless the files have another.
+        The `needed` passwords stay unless the files have another. So does the last password, if the
+        files mean the user to have one.
         """
         result, common = dict(user), filed.common
         if dropped := filed.gone.intersection(_credentials(user)):
             rest = {x: text for x, text in user.items() if x not in dropped}
             added = {x: YES for x in _credentials(common) if not _is_revoked(known, x)}
-            if added.keys() - user.keys() or (_credentials(rest) and needed.isdisjoint(dropped)):
+            is_spare = bool(_credentials(rest)) or not filed.has_credentials
+            if added.keys() - user.keys() or (is_spare and needed.isdisjoint(dropped)):
                 result = rest | added
             elif (
                 may_roll_back
@@ -212,6 +249,8 @@ class Revocations:
         for facet in filed.gone & user.keys() & common.keys() & {ENABLED, RULES}:
             if not self._allows_more(facet, common[facet], user[facet]):
                 result[facet] = common[facet]
+        if filed.loss and RULES in result:
+            result[RULES] = self._grants.without(result[RULES], filed.loss)
         return result
 
     def _mark(self, name: str, known: Facets, anywhere: Pairs, common: Pairs) -> None:
@@ -243,24 +282,12 @@ class Revocations:
         """Whether one value of the facet ENABLED or RULES may allow what another does not."""
         if facet == ENABLED:
             return (first, second) == ("on", "off")
-        try:
-            one, other = (
-                self._rules.changed(self._rules.new_user(b""), _words(json.loads(text)))
-                for text in (first, second)
-            )
-        except RuleError, TypeError, ValueError:  # the rules of another release
-            return True
-        catalog = self._rules.catalog
-        return not all(any(b.covers(a, catalog) for b in other.selectors) for a in one.selectors)
+        return self._grants.allows_more(first, second)
 
 
 def _suggest(ledger: Ledger, name: str, facets: Facets) -> None:
     for facet, value in facets.items():
         ledger.suggest(users.key_of(name, facet), value)
-
-
-def _words(rules: Iterable[object]) -> list[bytes]:
-    return [bytes_of(str(rule)) for rule in rules]
 
 
 def _credentials(facets: Facets) -> Facets:

@@ -334,6 +334,9 @@ class Sharing:
         fields = [(FIELD, status), *((f"{FIELD}_drift{n}", x) for n, x in enumerate(drift))]
         if stale := self.state.stale_users:
             fields.append((f"{FIELD}_stale_file", labels(USER + name for name in stale)))
+        files = [one.files for one in members if one.files is not None]
+        if unfiled := self.state.unfiled_users(files):
+            fields.append((f"{FIELD}_unfiled", labels(USER + name for name in unfiled)))
         if fields != self.fields:
             self.fields = fields
             self._on_change()

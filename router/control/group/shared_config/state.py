@@ -96,6 +96,7 @@ class SharedState:
         self._user_hashes: dict[tuple[str, ...], str] = {}  # by definition
         self._setting_hashes: dict[str, tuple[object, str]] = {}  # name -> (value, hash)
         self._stale_users: list[str] = []
+        self._unfiled: tuple[object, list[str]] = None, []  # (what was compared, the result)
         if LOGIN not in self.local and self.accepts(self.login):
             self.ledger.suggest(*login_entry(self.login))
         self._refresh()
@@ -249,9 +250,10 @@ class SharedState:
             one.removeprefix(USER) for one in (*self.local, *self._retired) if one.startswith(USER)
         )
         self.record_users([*self._acl.users, *map(bytes_of, local)])
+        self.note_files()
+        self._revoked.note_load(self.file_users)
         self.ledger.put(ACL_LOAD, "")
         self._refresh(is_in_effect=True)
-        self.note_files()
 
     def encode(self) -> str:
         return self.record.encode(self.ledger.encode().decode())
@@ -515,6 +517,17 @@ class SharedState:
         if self._view is None:
             self.view()
         return self._stale_users
+
+    def unfiled_users(self, others: Sequence[View]) -> list[str]:
+        """Return the users that no member's file defines as they are in effect on this server.
+
+        `others` has each other member's `file_users`.
+        """
+        files = [self.file_users, *others]
+        if self._unfiled[0] != (compared := (dict(self._definitions), files)):
+            present = {text_of(name): self.facets(name) for name in self._definitions}
+            self._unfiled = compared, self._revoked.unlike_files(files, present)
+        return self._unfiled[1]
 
 
 def labels(keys: Iterable[str], count_max: int = 10) -> str:
