@@ -13,8 +13,8 @@ merge. This module does no I/O. The keys and their values are:
                       without entries does not exist
     retired SUBJECT   a hash of the subject's entries. While it matches, members ignore those
                       entries and follow their files (see local_values.py)
-    filed NAME FACET  "all" if all members' files have had this property, and no value if only
-                      some have (see revocations.py)
+    filed NAME FACET  "all" if all members' files have had this property, "acl-load" if that
+                      command has read it, and no value if only some have (see revocations.py)
     granted NAME      the permissions that all members' files have given a user (see file_grants.py)
     withdrawn NAME FACET HASH
                       no value. A command has restricted the property that a file had, by its hash

@@ -6,7 +6,7 @@
 3. A member on a new volume sees no edit. So the ledger marks each facet that is in the files, and
    one that was in all of them and is now in none is removed. If only some files had it, that also
    takes an edit, because replacing those machines must lose nothing. A file that ACL LOAD has read
-   stands for all. Permissions are followed right by right (file_grants.py).
+   stands for all, except in rule 5. Permissions are followed right by right (file_grants.py).
 4. Files rotate passwords freely: a password that they drop is not revoked.
 5. A rollback of all files restores a user that files deleted. It also restores a revoked password,
    if the user would otherwise be left with one that has gone from all files.
@@ -43,6 +43,8 @@ from router.control.group.shared_config.users import ENABLED, RULES, YES, Facets
 Pairs = set[tuple[str, str]]
 
 IN_ALL: Final = "all"
+LOADED: Final = "acl-load"
+"""The mark of a facet that ACL LOAD has read. It sorts before IN_ALL, which thus replaces it."""
 ADMIN_RULES: Final = json.dumps(["+acl|setuser"])
 
 
@@ -108,10 +110,10 @@ class Revocations:
                     ledger.put(users.key_of(name, facet), REMOVED)
 
     def note_load(self, files: View) -> None:
-        """Record the users that ACL LOAD has read from this member's `files` as being in all."""
-        known = users.users_in(self._ledger)
+        """Record the users that ACL LOAD has just read from this member's `files`."""
         for name, facets in users.by_user(files.items()).items():
-            self._mark(name, known.get(name, {}), set(facets.items()), set(facets.items()))
+            for facet in facets:
+                self._put_mark(name, facet, LOADED)
             self._grants.note_load(name, facets[RULES])
 
     def unlike_files(self, files: Sequence[View], present: Mapping[str, Facets]) -> list[str]:
@@ -170,7 +172,8 @@ class Revocations:
             filed = marked.keys() | (users.live(known).keys() & {EXISTS})
             missing = {x for x in filed if (x, known.get(x, YES)) not in anywhere}
             replaced = {x for x in missing if marked.get(x) == IN_ALL}
-            gone = replaced | (missing & _edited_out(edits.get(name)))
+            loaded = {x for x in missing if marked.get(x) == LOADED}
+            gone = replaced | loaded | (missing & _edited_out(edits.get(name)))
             permissions = (one.get(name, {}).get(RULES, NOTHING) for one in members)
             loss = self._grants.observe(name, permissions) if anywhere else None
             if gone or loss or (common and (known or is_loaded) and not users.effective(known)):
@@ -255,12 +258,14 @@ class Revocations:
 
     def _mark(self, name: str, known: Facets, anywhere: Pairs, common: Pairs) -> None:
         """Mark the facets that the whole group has. Undoing one member's edit revokes nothing."""
-        ledger = self._ledger
         for facet, value in anywhere:
             is_common = (facet, value) in common
             if known[facet] == value if facet in known else is_common and value == YES:
-                stamp, _ = ledger.entries.get(users.key_of(name, facet), (WEAK, ""))
-                ledger.keep_later(f"{FILED}{name} {facet}", Entry(stamp, IN_ALL * is_common))
+                self._put_mark(name, facet, IN_ALL * is_common)
+
+    def _put_mark(self, name: str, facet: str, mark: str) -> None:
+        stamp, _ = self._ledger.entries.get(users.key_of(name, facet), (WEAK, ""))
+        self._ledger.keep_later(f"{FILED}{name} {facet}", Entry(stamp, mark))
 
     def marks(self) -> dict[str, dict[str, str]]:
         """Return the marks that have not lapsed, by user and facet. O(ledger)"""

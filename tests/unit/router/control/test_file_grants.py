@@ -122,6 +122,14 @@ def test_a_file_that_acl_load_has_read_stands_for_all(first, last):
     assert not unfiled(members)
 
 
+@pytest.mark.parametrize("wipe", [False, True])
+def test_one_outdated_file_undoes_no_rotation_by_acl_load(wipe):
+    members = group(filed("+get"))
+    load(members, filed("+get", "on >h"))
+    deploy(members, filed("+get"), wipe, only=members[:1])
+    assert (logins(members), logins(members, password="h")) == ([False] * 3, [True] * 3)
+
+
 def test_a_password_goes_if_no_file_gives_the_user_any():
     members = group(filed("+get"))
     command(members, "+set")
