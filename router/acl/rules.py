@@ -204,7 +204,8 @@ class Selector:
             self.commands & catalog.bits_of([name]) or set(words) <= set(self.firsts.get(name, ()))
             for name, words in other.firsts.items()
         )
-        return has_keys and has_channels and has_firsts and not other.commands & ~self.commands
+        has_commands = not other.allowed_commands(catalog) & ~self.allowed_commands(catalog)
+        return has_keys and has_channels and has_firsts and has_commands
 
     def key_patterns(self) -> dict[bytes, int]:
         return {b"*": BOTH} if self.all_keys else self.keys

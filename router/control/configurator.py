@@ -232,7 +232,7 @@ class Configurator:
         """Apply checked `changes`, all or none. Raises SetError.
 
         A resize or a new AOF can only fail after the commit. So the directives that a rollback
-        would not undo wait until those have succeeded. Until then, clients get in exactly as before.
+        would not undo wait until those have succeeded. Until then, clients get in as before.
         """
         before = {name: self._setting(name) for name in names_in(changes)}
         was_auto = self.reshaper.active

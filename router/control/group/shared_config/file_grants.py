@@ -90,8 +90,13 @@ class FileGrants:
             old, former, *filed = map(self._selectors, (live, loss.former, *loss.files))
         except UNREADABLE:
             return live
-        new = _restricted(old, former, filed)
-        return live if new == old else self._text(new, [live, *loss.files])
+        if (new := _restricted(old, former, filed)) == old:
+            return live
+        models = [live, *loss.files]
+        if not self.allows_more(text := self._text(new, models), live):
+            return text
+        # INCR needs one pattern that allows both reads and writes, and narrowing two can make one.
+        return self._text([new[0] & old[0], *(one for one in new[1:] if one in old)], models)
 
     def allows_more(self, first: str, second: str) -> bool:
         """Whether the `first` permissions may allow what the `second` do not."""
@@ -118,7 +123,7 @@ class FileGrants:
 
 
 def _restricted(live: Selectors, former: Selectors, files: Sequence[Selectors]) -> Selectors:
-    """Return `live` without what `former` has and all `files` lack. It never allows more.
+    """Return `live` without what `former` has and all `files` lack.
 
     The root selector loses single rights. Commands cannot edit any other, so it goes whole.
     """

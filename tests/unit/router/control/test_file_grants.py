@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from router.control.group.shared_config.users import RULES
 from tests.support.soak import scaled
 from tests.unit.router.control.test_shared_revocations import deploy, group, logins
 from tests.unit.router.control.test_shared_state import FILE, Member, meet, settle
@@ -57,6 +58,7 @@ EDITS = [  # the old files, the command, the new files, and the result
     ("~a:* +get", "~c", "~a:1:* +get", "~a:1:* ~c +get"),
     ("~a +get", "~c", "%R~a +get", "%R~a ~c +get"),
     ("%R~a +get", "%W~a", "+get", "%W~a +get"),
+    ("%R~a* %W~ab* +incr", "~c", "~abc +incr", "~c +incr"),
     ("~a +get", "allkeys", "+get", "~* +get"),
     ("~* +get", "resetkeys ~a:* ~b", "~a:1 ~c +get", "~a:1 +get"),
     ("&a &b +publish", "&c", "&a &new +publish", "&a &c +publish"),
@@ -87,15 +89,19 @@ def test_new_files_withdraw_only_what_the_old_ones_gave(old, rules, new, result)
     deploy(members, filed(new), True, only=members[:1])
     assert has(members, result), guests(members)[0]
     assert unfiled(members) == {"guest"}
+    withdrawn = guests(members)[0][RULES]
     deploy(members, filed(old), True)
-    assert not any(map(members[0].state._revoked._is_alike, guests(members), before))
+    allows_more = members[0].state._revoked._allows_more
+    assert not any(allows_more(RULES, one[RULES], withdrawn) for one in guests(members))
 
 
 def test_the_result_has_the_words_of_the_files():
     members = group(filed("~* +@all"))
     command(members, "-keys")
     deploy(members, filed("~a +@read"), True)
-    assert members[0].acl.users[b"guest"].describe().endswith(b"~a resetchannels -@all +@read -keys")
+    assert (
+        members[0].acl.users[b"guest"].describe().endswith(b"~a resetchannels -@all +@read -keys")
+    )
 
 
 def test_members_with_different_files_lose_what_none_of_them_gives():
@@ -182,7 +188,10 @@ def test_an_unreadable_record_withdraws_nothing_and_is_replaced(record):
     assert has(members, "~a +get +set")
 
 
-WORDS = "~a* ~ab %R~b %W~b ~c &a* &ab +get +set +@read +@write +@all -del -@write +select|0".split()
+WORDS = [
+    *("~a*", "~ab", "%R~b", "%W~b", "%W~b*", "~c", "&a*", "&ab"),
+    *("+get", "+set", "+@read", "+@write", "+@all", "-del", "-@write", "+select|0"),
+]
 CALLS = [
     *(f"{name} {key}" for name in ("GET", "DEL", "INCR") for key in ("a", "ab", "b", "c")),
     *("PUBLISH a m", "PUBLISH ab m", "SELECT 0", "SELECT 1", "SET ab v", "SET b v"),

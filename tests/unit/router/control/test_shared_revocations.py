@@ -331,6 +331,7 @@ def test_the_members_can_log_in_to_each_other_to_roll_the_masteruser_back():
         ("+get ~a*", "+get ~a:*", True),
         ("+get ~[a]b", "+get ~[a*", True),
         ("+get ~a\\b", "+get ~a\\*", True),
+        ("+@all -shutdown +shardis", "+@all -shutdown", True),
         ("&a", "&b", True),
         ("&a", "&*", False),
         ("+select|0", "+select", False),
