@@ -7,13 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from actors.system.descriptors import fit_maxclients
-from router.common import listeners
 from router.config.change import Change, Order, Stage, Step
-from router.config.directives import DIRECTIVES, IRREVERSIBLE
-from router.config.scopes import LOGIN
 from router.control.aof_switch import AofSwitch
 from router.control.group.membership.addresses import check_addresses
 from router.control.lifecycle.workers import apply_worker_count, check_worker_count
@@ -21,19 +18,8 @@ from router.control.shape.shard_count import ShardCount
 from sessions.stats.slowlog import DIRECTIVES as SLOW_LOG
 
 if TYPE_CHECKING:
-    from protocol.settings.typed import ConfigValues, DirectiveName
+    from protocol.settings.typed import ConfigValues
     from router.control.components import Components
-
-ACCESS: Final[frozenset[DirectiveName]] = frozenset(
-    {
-        *("requirepass", "protected-mode", "acl-pubsub-default", *listeners.DIRECTIVES),
-        *(*LOGIN, "sentinel-auth-user", "sentinel-auth-pass", "cluster-bus-port-protected-mode"),
-        *(one.name for one in DIRECTIVES if one.name.startswith(("tls-", "dashboard-"))),
-    }
-)
-"""The directives that decide who can get in. They are safe only in the combination that was set."""
-DEFERRED: Final = ACCESS | {one.name for one in DIRECTIVES if IRREVERSIBLE in one.marks}
-"""The directives that wait for a new AOF or a resize, since no rollback undoes a login either."""
 
 
 def config_set_order(parts: Components) -> Order:

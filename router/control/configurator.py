@@ -8,7 +8,7 @@ import copy
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK
@@ -17,14 +17,14 @@ from protocol.settings.key_groups import RULES_KEPT
 from protocol.settings.words import text_of
 from router.acl.saving import require_users
 from router.acl.users import Acl
+from router.common import listeners
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
 from router.config.change import Change, Order
-from router.config.directives import lookup
-from router.config.scopes import SHARED
+from router.config.directives import DIRECTIVES, IRREVERSIBLE, lookup
+from router.config.scopes import LOGIN, SHARED
 from router.config.sizing import AUTO, asks_for_auto
 from router.config.values import names_in
-from router.control.config_order import DEFERRED
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.sync_target import SyncTarget
@@ -38,6 +38,17 @@ from sessions.net.tls_context import TlsError
 
 if TYPE_CHECKING:
     from protocol.settings.typed import ConfigValues, DirectiveName
+
+ACCESS: Final[frozenset[DirectiveName]] = frozenset(
+    {
+        *("requirepass", "protected-mode", "acl-pubsub-default", *listeners.DIRECTIVES),
+        *(*LOGIN, "sentinel-auth-user", "sentinel-auth-pass", "cluster-bus-port-protected-mode"),
+        *(one.name for one in DIRECTIVES if one.name.startswith(("tls-", "dashboard-"))),
+    }
+)
+"""The directives that decide who can get in. They are safe only in the combination that was set."""
+DEFERRED: Final = ACCESS | {one.name for one in DIRECTIVES if IRREVERSIBLE in one.marks}
+"""The directives that wait for a new AOF or a resize, since no rollback undoes a login either."""
 
 
 @dataclass
