@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Collection, Iterable, Sequence
-from enum import Enum, auto
+from enum import IntEnum, auto
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from protocol.introspection.admin_rights import GOVERNING_COMMANDS
@@ -12,7 +13,7 @@ from router.acl.catalog import Catalog
 from router.acl.rules import BOTH, READ, WRITE, Selector, pattern_covers
 
 
-class Kind(Enum):
+class Kind(IntEnum):
     READ = auto()
     WRITE = auto()
     CHANNEL = auto()
@@ -33,13 +34,19 @@ FUTURE: Final = Right(Kind.FUTURE_COMMANDS)
 
 
 def rights_of(selector: Selector, catalog: Catalog) -> Rights:
-    keys, bits = selector.key_patterns(), selector.allowed_commands(catalog)
+    keys = selector.key_patterns()
     rights = [Right(kind, key) for kind, bit in ACCESS.items() for key in keys if keys[key] & bit]
     rights += (Right(Kind.CHANNEL, pattern) for pattern in selector.channel_patterns())
-    rights += (Right(Kind.COMMAND, x.encode()) for x, y in catalog.entries.items() if y.bit & bits)
     for name, words in selector.firsts.items():
         rights += (Right(Kind.FIRST_ARGUMENT, b"%b|%b" % (name.encode(), x.lower())) for x in words)
-    return frozenset(rights + [FUTURE] * selector.future)
+    rights += [FUTURE] * selector.future
+    return _commands(selector.allowed_commands(catalog), catalog).union(rights)
+
+
+@lru_cache(maxsize=32)  # thousands of users tend to share a few sets of commands
+def _commands(bits: int, catalog: Catalog) -> Rights:
+    names = (name for name, entry in catalog.entries.items() if entry.bit & bits)
+    return frozenset(Right(Kind.COMMAND, name.encode()) for name in names)
 
 
 def within(rights: Rights, others: Rights) -> Rights:

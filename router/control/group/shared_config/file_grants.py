@@ -55,6 +55,8 @@ class FileGrants:
             old, new, (root, *others) = map(self._selectors, (before, after, entry.value))
             added = new[0] - within(new[0], old[0])
             fresh = [one for one in new[1:] if not is_covered(one, old)]
+            if not (fresh or within(added, root)):
+                return
             kept = [frozenset(x for x in root if not within(added, frozenset([x])))]
             kept += (one for one in others if not any(is_covered(x, [one]) for x in fresh))
             if kept != [root, *others]:
@@ -64,7 +66,7 @@ class FileGrants:
         """Record what each member's file gives a user. Return the loss, if they give less now."""
         texts = sorted(set(files))  # every member must write the same entry
         stamp, former = self._ledger.entries.get(GRANTED + name, (WEAK, NOTHING))
-        if texts == [former]:
+        if former in texts:  # that file gives all of it, and no more
             return None
         record, loss = texts[0], Loss(former, texts)
         if len(texts) > 1:
