@@ -43,6 +43,7 @@ def config_set_order(parts: Components) -> Order:
             ),
             _with_values(bus.check if bus else None),
         ),
+        probes=(_with_values(endpoint.probe), _with_values(parts.settings.probe)),
         waits=(
             # Keep this last. After another await, a rewrite could be moving the AOF's files again,
             # or a crash could have left a transaction that only the AOF can resolve.
@@ -70,7 +71,8 @@ def config_set_order(parts: Components) -> Order:
             lambda _: parts.stats.monitor.apply(config.subset(SLOW_LOG)),
         ),
         follow_ups=(
-            partial(parts.users.apply_password, parts.acl),
+            # A password applies before a port opens, or protected mode ends.
+            partial(parts.users.apply_password, parts.acl, is_removal=False),
             shards.set_mode,
             lambda _: parts.acl.log.trim(config["acllog-max-len"]),
             # An automatic maxmemory depends on that mode, and is broadcast with the rest.
@@ -78,6 +80,8 @@ def config_set_order(parts: Components) -> Order:
             partial(_broadcast, parts),
             # From here on, all processes have the new values.
             lambda _: endpoint.hand_over(),
+            # It is removed only after whatever replaces it, such as a narrower `bind`.
+            partial(parts.users.apply_password, parts.acl, is_removal=True),
             aof.sync,
             lambda _: parts.replication.reconfigure(),
             lambda _: parts.saver.reconfigure(),

@@ -8,7 +8,7 @@ import copy
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK
@@ -17,11 +17,12 @@ from protocol.settings.key_groups import RULES_KEPT
 from protocol.settings.words import text_of
 from router.acl.saving import require_users
 from router.acl.users import Acl
+from router.common import listeners
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
 from router.config.change import Change, Order
-from router.config.directives import BY_NAME, IRREVERSIBLE, lookup
-from router.config.scopes import SHARED
+from router.config.directives import DIRECTIVES, IRREVERSIBLE, lookup
+from router.config.scopes import LOGIN, SHARED
 from router.config.sizing import AUTO, asks_for_auto
 from router.config.values import names_in
 from router.control.durability.aof.rewriting import Rewriter
@@ -37,6 +38,17 @@ from sessions.net.tls_context import TlsError
 
 if TYPE_CHECKING:
     from protocol.settings.typed import ConfigValues, DirectiveName
+
+ACCESS: Final[frozenset[DirectiveName]] = frozenset(
+    {
+        *("requirepass", "protected-mode", "acl-pubsub-default", *listeners.DIRECTIVES),
+        *(*LOGIN, "sentinel-auth-user", "sentinel-auth-pass", "cluster-bus-port-protected-mode"),
+        *(one.name for one in DIRECTIVES if one.name.startswith(("tls-", "dashboard-"))),
+    }
+)
+"""The directives that decide who can get in. They are safe only in the combination that was set."""
+DEFERRED: Final = ACCESS | {one.name for one in DIRECTIVES if IRREVERSIBLE in one.marks}
+"""The directives that wait for a new AOF or a resize, since no rollback undoes a login either."""
 
 
 @dataclass
@@ -231,14 +243,14 @@ class Configurator:
         """Apply checked `changes`, all or none. Raises SetError.
 
         A resize or a new AOF can only fail after the commit. So the directives that a rollback
-        would not undo wait until those have succeeded. A password cannot wait, because the same
-        change may open a port.
+        would not undo wait until those have succeeded. Until then, clients get in as before.
         """
         before = {name: self._setting(name) for name in names_in(changes)}
-        was_auto, login = self.reshaper.active, self.acl.default.definition()
+        was_auto = self.reshaper.active
         may_fail_late = "shards" in changes or changes.get("appendonly")
-        late = {name for name in before if may_fail_late and IRREVERSIBLE in BY_NAME[name].marks}
+        late = before.keys() & DEFERRED if may_fail_late else set()
         first, last = _only(changes, before.keys() - late), _only(changes, late)
+        self.order.probe(Change(last))
         try:
             await self.order.apply(Change(first, in_exec, keeps_users, is_partial=bool(last)))
             if last:
@@ -248,8 +260,6 @@ class Configurator:
             await self._roll_back(_only(before, old), in_exec)
             if was_auto != self.reshaper.active:
                 await self._roll_back({"shards": AUTO if was_auto else before["shards"]}, in_exec)
-            if "requirepass" in changes and not keeps_users:
-                await self.users.restore_passwords(self.acl, login)
             raise
 
     def _setting(self, name: DirectiveName) -> Any:
