@@ -12,7 +12,7 @@ import struct
 import sys
 from typing import TYPE_CHECKING, Final
 
-from xxhash import xxh3_64_intdigest, xxh3_128_digest
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from shards.types.producers import COUNTER_BASE, GROUP
 from shards.views.stream_search import lowest_suffix, names_from, sample_names
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 RECORD, SETTINGS = b"r", b"s"
 ENTRY_ID: Final = struct.Struct(">QQ")
 LIMITS: Final = struct.Struct(">II")
+WORD_MASK: Final = 2**64 - 1
 EXPIRY_SAMPLE: Final = 4
 """The number of records, of any producer, that are checked for expiry when one is added."""
 
@@ -31,10 +32,23 @@ EXPIRY_SAMPLE: Final = 4
 def content_token(items: list[bytes]) -> bytes:
     """Return the idempotent ID for XADD IDMPAUTO: a hash of the entry's field-value pairs.
 
-    The order of the pairs does not affect the hash.
+    The order of the pairs does not affect the hash. It is the same as in Redis on a 64-bit
+    little-endian machine, so that the IDs in Redis's RDB files match the entries retried here.
     """
-    pairs = sorted(zip(items[::2], items[1::2], strict=True))
-    return xxh3_128_digest(b"".join(sized(field) + sized(value) for field, value in pairs))
+    low_sum = high_sum = low_xor = high_xor = 0
+    for field, value in zip(items[::2], items[1::2], strict=True):
+        digest = xxh3_128_intdigest(field + len(field).to_bytes(8, "little") + value)
+        low, high = digest & WORD_MASK, digest >> 64
+        low_sum += low
+        high_sum += high
+        low_xor ^= low
+        high_xor ^= high
+    return combined(low_sum, high_xor) + combined(high_sum, low_xor)
+
+
+def combined(total: int, xor: int) -> bytes:
+    """Return half of a token: one half's sum, XOR the other half's XOR rotated left by a bit."""
+    return ((total ^ (xor << 1 | xor >> 63)) & WORD_MASK).to_bytes(8, "little")
 
 
 def sized(text: bytes) -> bytes:

@@ -113,6 +113,19 @@ def test_state_arrives_from_redis_8(own_server: Callable[..., Shardis], redis8: 
         assert GROUP not in ask(ours, "DUMP", "plain")
 
 
+def test_an_entry_that_redis_8_has_hashed_is_a_duplicate(
+    own_server: Callable[..., Shardis], redis8: Oracle
+) -> None:
+    rng = Random(1)
+    texts = [b"", b"7", *map(rng.randbytes, (3, 20, 200, 2000))]
+    entries = [rng.choices(texts, k=2 * rng.randint(1, 6)) for _ in range(60)]
+    calls = [["XADD", "s", "IDMPAUTO", "p", "*", *entry] for entry in entries]
+    with own_server().client(60) as ours, redis8.client() as theirs:
+        ids = theirs.pipeline(calls)
+        ask(ours, "RESTORE", "s", 0, ask(theirs, "DUMP", "s"))
+        assert ours.pipeline(calls) == ids
+
+
 def test_state_survives(own_server: Callable[..., Shardis], oracle: Oracle) -> None:
     server = own_server(extra=("--appendonly", "yes", "--repl-diskless-sync-delay", "0"))
     with server.client(60) as client, oracle.client(60) as older:
