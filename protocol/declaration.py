@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntFlag, auto
 from typing import Any
 
-from protocol.strategies import FanOut, PerKey, Request, Response, Strategy
+from protocol.strategies import Compute, FanOut, PerKey, Request, Response, Strategy
 
 
 class F(IntFlag):
@@ -146,6 +146,12 @@ class Command:
     def is_independent(self) -> bool:
         """Whether each shard can run its part of the command without the others' data."""
         return isinstance(self.cross, PerKey | FanOut)
+
+    def is_replicated_whole(self, args: list[bytes]) -> bool:
+        """Whether replicas get this cross-shard call itself, rather than its effects."""
+        if isinstance(self.cross, Compute) and self.cross.may_tie and self.cross.may_tie(args):
+            return False
+        return self.verbatim and F.WRITE in self.flags
 
 
 class DeclarationError(Exception):

@@ -244,6 +244,8 @@ class Compute:
     """
     duplicates: Predicate | None = None
     """Whether a call stores its source unchanged and replies 1, unless `keeps_target` applies."""
+    may_tie: Predicate | None = None
+    """Whether a call's result may depend on the order of ties. Replicas then get that result."""
     leaves_database: Predicate | None = None
     """Whether the command may use a key in another database."""
     converts: Callable[[bytes], Args] | None = None

@@ -17,10 +17,10 @@ from persistence.rdb.dump import dump, dump_to_send, restore
 from persistence.rdb.unsupported import payload_refusal
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
-from protocol.settings.json_rules import SHARDIS_0_2
 from protocol.strategies import Stepwise
 from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
 from sessions.net.tls_context import migration_context
+from shards.commands.propagation import is_own_aof
 from shards.lane.native_only import native_only
 from shards.types.naming import without_links
 from shards.views.list import ListView
@@ -200,6 +200,6 @@ def require_unevictable(ctx: Context, *, has_ttl: bool) -> None:
         "cache-databases": settings.cache_databases,
         "maxmemory-policy": cast("Any", settings.maxmemory_policy.decode()),
     }
-    is_own_aof = settings.old_json_rules & SHARDIS_0_2  # what it has accepted must load again
-    if not is_own_aof and blessed.must_refuse([(ctx.database, has_ttl)], values):
+    # What shardis has accepted must load again.
+    if not is_own_aof(ctx) and blessed.must_refuse([(ctx.database, has_ttl)], values):
         raise CommandError(f"ERR {blessed.REFUSAL}".encode())

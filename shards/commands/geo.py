@@ -56,6 +56,10 @@ def geodist() -> None:
 # Searches
 
 
+def has_count(args: list[bytes]) -> bool:
+    return b"COUNT" in map(bytes.upper, args[5:])
+
+
 @command(
     "GEOSEARCH",
     arity=-7,
@@ -73,7 +77,7 @@ def geosearch() -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(1, flags="OW update"), Keys(2, flags="RO access")),
-    cross=Compute(selective=Selection.RANGE),
+    cross=Compute(selective=Selection.RANGE, may_tie=has_count),
 )
 @native_only
 def geosearchstore() -> None:
@@ -101,7 +105,7 @@ def stored_at(index: int) -> tuple[Keys, ...]:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=stored_at(6),
-    cross=Compute(selective=Selection.RANGE, event=b"georadiusstore"),
+    cross=Compute(selective=Selection.RANGE, event=b"georadiusstore", may_tie=has_count),
 )
 @native_only
 def georadius() -> None:
@@ -125,7 +129,7 @@ def georadius_ro() -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=stored_at(5),
-    cross=Compute(selective=Selection.RANGE, event=b"georadiusstore"),
+    cross=Compute(selective=Selection.RANGE, event=b"georadiusstore", may_tie=has_count),
 )
 @native_only
 def georadiusbymember() -> None:

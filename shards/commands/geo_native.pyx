@@ -4,7 +4,9 @@ A search creates no objects. It keeps pointers to the matching members, whose so
 change until the reply is written or the set to be stored is complete.
 """
 
+from persistence.rdb.dump import as_restore
 from protocol.errors import NOT_FLOAT, SYNTAX, CommandError, quoted
+from shards.commands.propagation import is_own_aof
 
 from libc.math cimport fabs
 from libc.stdint cimport int64_t, uint32_t, uint64_t
@@ -31,6 +33,7 @@ from shards.kernels.geohash cimport (
     area_ranges, format_coordinate, metres, position, position_score, write_geohash,
 )
 from shards.kernels.ranking cimport Ranked, rank, ranking_new, score_key
+from shards.kernels.ties cimport has_ties, sort_range
 from shards.keyspace.keyspace cimport Entry, Key, store_clear
 from shards.types.scoretree cimport BY_SCORE, ZsetRange
 from shards.types.zset cimport (
@@ -360,8 +363,11 @@ cdef int by_name(const void *a, const void *b) noexcept nogil:
     return compare_bytes(member_of(first), first.length, member_of(second), second.length)
 
 
-cdef void select_places(const Search *search, Places *places) noexcept nogil:
-    """Order and cut what was found, as the options say. COUNT without ANY means the nearest."""
+cdef bint select_places(Context ctx, const Search *search, Places *places) except -1:
+    """Order and cut what was found, as the options say. COUNT without ANY means the nearest.
+
+    Returns whether a replay could store other places, because the last one ties with another.
+    """
     cdef uint64_t i, key, found = places.count
     places.order = ranking_new(found)
     for i in range(found):
@@ -369,12 +375,20 @@ cdef void select_places(const Search *search, Places *places) noexcept nogil:
         places.order[i] = Ranked(~key if search.sort == SORT_DESC else key, &places.items[i])
     if search.count:
         places.count = min(found, <uint64_t>search.count)
-    if search.sort != SORT_NONE or (search.count and not search.any_):
-        rank(places.order, found, places.count, NULL)
+    if places.count == found:
+        if search.sort != SORT_NONE or (search.count and not search.any_):
+            rank(places.order, found, found, NULL)
+        return False
+    if ctx.keyspace.store.replaying and is_own_aof(ctx):
+        rank(places.order, found, found, NULL)
+    else:
+        sort_range(places.order, found, 0, places.count, NULL)
+    return search.target != NULL and ctx.logs and has_ties(
+        places.order, found, places.count - 1, places.count, NULL)
 
 
 cdef void look_around(const Search *search, const SortedSet *set, Places *places) noexcept nogil:
-    """Note what lies in the area: sorted and cut as the options say."""
+    """Note what lies in the area."""
     cdef ScoreRange ranges[RANGES_MAX]
     cdef ZsetRange range
     cdef SortedCursor cursor
@@ -407,7 +421,6 @@ cdef void look_around(const Search *search, const SortedSet *set, Places *places
                 if places.count == enough:
                     break
             more = sorted_step(&cursor, False)
-    select_places(search, places)
 
 
 cdef int open_search(Shard *shard, const Key *key, Search *search) except -1:
@@ -563,20 +576,27 @@ cdef void store_places(Shard *shard, const Search *search, Places *places, Event
         shard_changed(shard, &target, EVENT_DEL, 1)
 
 
-cdef int run_search(Shard *shard, const Search *search, Event event, Buffer *out) noexcept:
+cdef int run_search(Context ctx, Shard *shard, const Search *search, Event event,
+                    Buffer *out) except -1:
     cdef Places places
+    cdef bint replay_may_differ = False
     places.items = places.kept
     places.order = NULL
     places.count = 0
     places.size = FOUND_KEPT
-    if search.exists:
-        look_around(search, &search.source, &places)
-    if search.target == NULL:
-        reply_places(shard, search, &places, out)
-    else:
-        store_places(shard, search, &places, event)
-        reply_integer(out, <int64_t>places.count)
-    places_free(&places)
+    try:
+        if search.exists:
+            look_around(search, &search.source, &places)
+            replay_may_differ = select_places(ctx, search, &places)
+        if search.target == NULL:
+            reply_places(shard, search, &places, out)
+        else:
+            store_places(shard, search, &places, event)
+            if replay_may_differ:
+                ctx.propagate(as_restore(ctx, arg_bytes(search.target)))
+            reply_integer(out, <int64_t>places.count)
+    finally:
+        places_free(&places)
     return NATIVE_DONE
 
 
@@ -584,7 +604,7 @@ cdef int geosearch(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exc
     cdef Search search
     open_search(shard, &argv.key, &search)
     parse_options(argv, 2, True, False, &search)
-    return run_search(shard, &search, EVENT_GEOSEARCHSTORE, out)
+    return run_search(ctx, shard, &search, EVENT_GEOSEARCHSTORE, out)
 
 
 cdef int geosearchstore(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
@@ -594,10 +614,10 @@ cdef int geosearchstore(Context ctx, Shard *shard, const Argv *argv, Buffer *out
     open_search(shard, &source, &search)
     search.target = &argv.args[1]
     parse_options(argv, 3, True, True, &search)
-    return run_search(shard, &search, EVENT_GEOSEARCHSTORE, out)
+    return run_search(ctx, shard, &search, EVENT_GEOSEARCHSTORE, out)
 
 
-cdef int search_radius(Shard *shard, const Argv *argv, Buffer *out, bint by_member,
+cdef int search_radius(Context ctx, Shard *shard, const Argv *argv, Buffer *out, bint by_member,
                        bint stores) except -1:
     cdef Search search
     open_search(shard, &argv.key, &search)
@@ -608,23 +628,23 @@ cdef int search_radius(Shard *shard, const Argv *argv, Buffer *out, bint by_memb
         centre_on(&argv.args[2], &search)
         parse_circle(&argv.args[3], &search)
     parse_options(argv, 5 if by_member else 6, False, stores, &search)
-    return run_search(shard, &search, EVENT_GEORADIUSSTORE, out)
+    return run_search(ctx, shard, &search, EVENT_GEORADIUSSTORE, out)
 
 
 cdef int georadius(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
-    return search_radius(shard, argv, out, by_member=False, stores=True)
+    return search_radius(ctx, shard, argv, out, by_member=False, stores=True)
 
 
 cdef int georadius_ro(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
-    return search_radius(shard, argv, out, by_member=False, stores=False)
+    return search_radius(ctx, shard, argv, out, by_member=False, stores=False)
 
 
 cdef int georadiusbymember(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
-    return search_radius(shard, argv, out, by_member=True, stores=True)
+    return search_radius(ctx, shard, argv, out, by_member=True, stores=True)
 
 
 cdef int georadiusbymember_ro(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
-    return search_radius(shard, argv, out, by_member=True, stores=False)
+    return search_radius(ctx, shard, argv, out, by_member=True, stores=False)
 
 
 def register(NativeLane lane):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.dump import as_restore
 from persistence.rdb.libraries import pack_libraries
+from protocol.settings.json_rules import SHARDIS_0_2
 from shards.lane.effects import TO_AOF, TO_REPLICAS
 
 if TYPE_CHECKING:
@@ -30,6 +31,14 @@ NOT_COPIED_BY_REDIS: Final = frozenset(
         b"trietype0",
     )
 )
+
+
+def is_own_aof(ctx: Context) -> bool:
+    """Whether the running command is replayed from an AOF that shardis has written.
+
+    It must then have the effect that it had in the release that logged it.
+    """
+    return bool(ctx.settings.old_json_rules & SHARDIS_0_2)
 
 
 def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:

@@ -17,6 +17,10 @@ def stores_without_patterns(args: list[bytes]) -> bool:
     return b"STORE" in map(bytes.upper, args[2:]) and not any(b"*" in arg for arg in args[2:])
 
 
+def sorts_by_text(args: list[bytes]) -> bool:
+    return {b"BY", b"ALPHA"} <= {*map(bytes.upper, args[2:])}
+
+
 def sort_nothing(key: bytes) -> list[bytes]:
     """Return a command whose only effect is to convert the sorted set `key` to a skiplist.
 
@@ -52,6 +56,7 @@ def sort_nothing(key: bytes) -> list[bytes]:
         selective=Selection.RANGE,
         only_if=stores_without_patterns,
         event=b"sortstore",
+        may_tie=sorts_by_text,
         converts=sort_nothing,
     ),
 )

@@ -11,6 +11,7 @@ from protocol.errors import SYNTAX, WRONG_TYPE, CommandError
 from protocol.slots import key_slot
 from protocol.version import REPORTED
 from shards.arguments.options import int64
+from shards.commands.propagation import is_own_aof
 from shards.views.hash import HashView
 from shards.views.list import ListView
 from shards.views.set import SetView
@@ -30,6 +31,7 @@ from protocol.native cimport compare_bytes
 from protocol.numbers cimport parse_int64, parse_short_decimal
 from protocol.reply cimport Reply, reply_bulk, reply_header, reply_null
 from shards.kernels.ranking cimport Ranked, Tie, rank, ranking_new, score_key, text_key
+from shards.kernels.ties cimport has_ties, sort_range
 from shards.keyspace.entry cimport entry_encoding
 from shards.keyspace.keyspace cimport (
     TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STRING, TYPE_ZSET, Entry, Key, Keyspace, entry_string,
@@ -61,7 +63,7 @@ cdef class Sort:
 
     cdef Context ctx
     cdef bint alpha, descending
-    # A replay would see an expired field that is only hidden, or a set in another encoding.
+    # A replay would see an expired field that is only hidden, or could order ties differently.
     cdef bint replay_may_differ
     cdef int64_t start, limit
     cdef bytes by, store
@@ -178,10 +180,8 @@ cdef list select(Sort sort, bytes name):
             # A set's order is random, and must not affect what is stored or what a script does.
             if not sorts:
                 sorts, sort.alpha, sort.by = True, True, None
-            elif sort.alpha and sort.by is not None:
-                sort.replay_may_differ = True
-                if is_hashed:
-                    elements.sort()     # ties keep this order; other encodings keep Redis's
+            elif sort.alpha and sort.by is not None and is_hashed:
+                elements.sort()     # ties depend on this order; other encodings keep Redis's
     elif store_read(ctx.keyspace.store, &key, True) == NULL:
         return []
     else:
@@ -282,7 +282,10 @@ cdef double score_of(bytes weight) except? -1:
 
 
 cdef list in_order(Sort sort, list elements, Py_ssize_t start, Py_ssize_t end):
-    """A slice of the sorted elements. Equal ones keep their order in either direction.
+    """A slice of the sorted elements.
+
+    Elements can tie only with BY and ALPHA. They then keep their order in either direction, unless
+    LIMIT leaves some elements out (shards/kernels/ties.pxd).
 
     Unless the result is stored, ALPHA compares texts by the locale, and only up to a NUL.
     """
@@ -292,6 +295,7 @@ cdef list in_order(Sort sort, list elements, Py_ssize_t start, Py_ssize_t end):
     cdef Item *items = <Item *>PyMem_Malloc(count * sizeof(Item))
     cdef bint collates = sort.alpha and sort.store is None and not has_byte_order()
     cdef Tie tie = by_text_descending if sort.descending else by_text
+    cdef bint may_tie = sort.alpha and sort.by is not None
     cdef size_t skipped
     cdef uint64_t key
     if collates:
@@ -313,7 +317,12 @@ cdef list in_order(Sort sort, list elements, Py_ssize_t start, Py_ssize_t end):
             else:
                 key = text_key(items[i].text + skipped, items[i].length - skipped)
             order[i] = Ranked(~key if sort.descending else key, &items[i])
-        rank(order, count, end, tie)
+        if may_tie and end - start < count and not is_own_aof(sort.ctx):
+            sort_range(order, count, start, end, tie)
+        else:
+            rank(order, count, count if may_tie else end, tie)
+        if may_tie and sort.store is not None and sort.ctx.logs:
+            sort.replay_may_differ |= has_ties(order, count, start, end, tie)
         return [elements[<const Item *>order[i].item - items] for i in range(start, end)]
     finally:
         free(order)

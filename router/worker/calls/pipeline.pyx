@@ -693,7 +693,8 @@ cdef int write_computed(Pipeline self, Call call) except -1:
     call.results = None
     for key, value in zip(remote_keys(self, call), values):
         add_borrow(self, call, call.shard, key, value)
-    sequence = next_sequence(self) if writes and self.commands[call.id].verbatim else 0
+    cdef bint is_whole = writes and self.commands[call.id].is_replicated_whole(args[2:])
+    sequence = next_sequence(self) if is_whole else 0
     if sequence:        # replicas get the command itself: see commands/replicated.py
         mark = [b"SHARDIS.PART", b"%d" % sequence]
         args = [*mark, call.raw, *args]

@@ -49,7 +49,7 @@ async def execute(shards: Shards, command: Command, args: list[bytes] | None, st
     `args` is the client's original command, which replicas get instead of `step` where possible.
     Pass None to replicate the effects of `step` itself.
     """
-    if args is None or not command.verbatim or F.WRITE not in command.flags:
+    if args is None or not command.is_replicated_whole(args):
         return (await shards.execute(command, [step]))[0]
     return (await write_as(shards, args, [step], shards.keys(command, args)))[0]
 

@@ -17,7 +17,7 @@ from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.slots cimport key_slot
-from protocol.table cimport LOG_VERBATIM, CommandSpec
+from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -255,17 +255,14 @@ cdef list replicated_keys(Writes writes, const Call *call, dict changed):
     cdef Runner runner = writes.runner
     cdef Store *store = runner.shard.store
     cdef Key key
-    if not (store.listening & LISTEN_REPLICAS
-            and runner.table.specs[call.id].logging & LOG_VERBATIM
-            and runner.table.specs[call.id].flags & FLAG_WRITE):
+    if not store.listening & LISTEN_REPLICAS:
         return None
     cdef list args = split_command(call.argv.raw)
+    if not runner.table.table.by_id[call.id].is_replicated_whole(args):
+        return None
     cdef list keys = [args[at] for at in runner.table.keys(call.id, args)]
     if writes.referred is None:
         return keys
-    if b"ALPHA" in map(bytes.upper, args) and runner.keyspace.type(
-            call.database, args[1], False) == b"set":
-        return None     # the order of ties depends on the set's encoding
     for name in writes.referred:
         # A replica would still find expired fields, whether they were deleted here or skipped.
         key = runner.keyspace.key(name, call.database)
