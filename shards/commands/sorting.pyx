@@ -118,9 +118,10 @@ cdef Sort parse(Context ctx, list args, bint may_store):
             sort.start, sort.limit = int64(args[at]), int64(args[at + 1])
             at += 2
         elif not strcasecmp(name, b"BY") and left:
-            sort.by = args[at]
-            if ctx.cluster and has_star(sort.by):
-                require_same_slot(b"BY", sort.by, args[1])
+            if ctx.cluster and has_star(args[at]):
+                require_same_slot(b"BY", args[at], args[1])
+            if sort.by is None or has_star(sort.by):    # as in Redis, nothing overrides BY nosort
+                sort.by = args[at]
             at += 1
         elif not strcasecmp(name, b"GET") and left:
             if ctx.cluster:

@@ -52,6 +52,7 @@ def stores(draw: Random, *, has_hash_tables: bool) -> Calls:
             limit = f"LIMIT {draw.randrange(size // 2)} {draw.randint(1, size)}"
             for options in ("", "DESC", limit, f"{limit} DESC GET # GET w*", f"{limit} BY none*"):
                 lines.append(f"SORT {kind}{size} BY w* ALPHA {options} STORE @")
+        lines.append(f"SORT list{size} BY nosort BY w* ALPHA STORE @")  # not sorted
         for options in ("", "DESC", "ANY", "ANY DESC"):
             count = f"{draw.randint(1, size)} {options}"
             lines += [
@@ -127,7 +128,8 @@ def test_replicas_get_the_result_of_a_tie(ours: Shardis, form: Callable[[Calls],
 
 def test_without_ties_replicas_get_the_command(ours: Shardis) -> None:
     lines = ["MSET {a}1 x {a}2 y", "RPUSH {a}l 1 2", "GEOADD {a}g 10 10 near 11 11 far"]
-    lines += ["SORT {a}l BY {a}* ALPHA LIMIT 0 1 STORE a", f"GEOSEARCHSTORE a {{a}}g {NEAREST} 1"]
+    lines += ["SORT {a}l BY {a}* ALPHA LIMIT 0 1 STORE {a}"]
+    lines += [f"GEOSEARCHSTORE {{a}} {{a}}g {NEAREST} 1"]
     ours.flush()
     with ManualReplica(ours) as replica, ours.client(60) as client:
         replica.sync()
