@@ -36,6 +36,21 @@ local function show_all(...)
     for at = 1, select('#', ...) do shown[at] = show((select(at, ...))) end
     return table.concat(shown, ' ')
 end
+-- Damaged input can have a table as a key, which is hashed by its address, or a long key (TEXTS).
+local function has_arbitrary_order(value)
+    for key, one in pairs(type(value) == 'table' and value or {}) do
+        local is_long = type(key) == 'string' and #key > 31
+        if type(key) == 'table' or is_long or has_arbitrary_order(one) then return true end
+    end
+end
+-- That order also decides which of several errors comes first.
+local function in_any_order(encode, ...)
+    if not has_arbitrary_order({...}) then return encode(...) end
+    local is_encoded, text = pcall(encode, ...)
+    local bytes = is_encoded and {text:byte(1, -1)} or {}
+    table.sort(bytes)
+    return is_encoded, bytes
+end
 local answers = {}
 for at = 1, #ARGV, 2 do
     local a, b = ARGV[at], ARGV[at + 1]
@@ -148,8 +163,8 @@ CASES: dict[str, Callable[[Random], tuple[bytes, bytes]]] = {
     "cmsgpack.unpack(a)": some_msgpack,
     "cmsgpack.unpack_one(a, tonumber(b))": some_msgpack,
     "cmsgpack.unpack_limit(a, 2, tonumber(b))": some_msgpack,
-    "cmsgpack.pack(cmsgpack.unpack(a))": some_msgpack,
-    "cjson.encode(cmsgpack.unpack(a))": some_msgpack,
+    "in_any_order(cmsgpack.pack, cmsgpack.unpack(a))": some_msgpack,
+    "in_any_order(cjson.encode, cmsgpack.unpack(a))": some_msgpack,
     "struct.unpack(a, b)": some_format,
     "struct.size(a)": some_format,
     "struct.pack(a, 1, 'text', -2.5, 300, 'more')": some_format,
