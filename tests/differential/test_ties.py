@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
 from random import Random
 
@@ -10,7 +11,7 @@ import pytest
 from tests.support.datasets import ask
 from tests.support.replicas import PROMPT, ManualReplica, await_sync, call, follow, restart, running
 from tests.support.resp_client import encode
-from tests.support.servers import Oracle, Server, Shardis
+from tests.support.servers import Configuration, Oracle, Server, Shardis
 
 type Calls = list[list[str]]
 
@@ -126,16 +127,31 @@ def test_replicas_get_the_result_of_a_tie(ours: Shardis, form: Callable[[Calls],
     assert names.count(b"RESTORE") == len(calls)
 
 
-def test_without_ties_replicas_get_the_command(ours: Shardis) -> None:
-    lines = ["MSET {a}1 x {a}2 y", "RPUSH {a}l 1 2", "GEOADD {a}g 10 10 near 11 11 far"]
-    lines += ["SORT {a}l BY {a}* ALPHA LIMIT 0 1 STORE {a}"]
-    lines += [f"GEOSEARCHSTORE {{a}} {{a}}g {NEAREST} 1"]
-    ours.flush()
-    with ManualReplica(ours) as replica, ours.client(60) as client:
+def test_without_ties_replicas_get_the_command() -> None:
+    """Across shards, the arguments alone decide, so replicas get the result in any case."""
+    lines = ["MSET w1 x w2 y", "RPUSH l 1 2", "GEOADD g 10 10 near 11 11 far"]
+    lines += ["SORT l BY w* ALPHA LIMIT 0 1 STORE a", f"GEOSEARCHSTORE a g {NEAREST} 1"]
+    with running(shards=1) as server, ManualReplica(server) as replica, server.client() as client:
         replica.sync()
-        for line in lines:
-            ask(client, *line.split())
-        assert b"SORT" in [words[0] for words in replica.read_through(b"GEOSEARCHSTORE")]
+        client.pipeline([line.split() for line in lines])
+        assert replica.read_through(b"GEOSEARCHSTORE")[-2:] == [
+            line.encode().split() for line in lines[-2:]
+        ]
+
+
+def test_the_aof_of_redis_keeps_its_ties() -> None:
+    redis = Oracle("--appendonly", "yes", "--appendfsync", "always", release="redis8").start()
+    server = Shardis(Configuration(shards=3, extra=("--appendonly", "yes")))
+    try:
+        with redis.client(60) as client:
+            client.pipeline(dataset(Random(1)) + stores(Random(2), has_hash_tables=False))
+        shutil.copytree(redis.directory / "appendonlydir", server.directory / "appendonlydir")
+        server.start()
+        assert call(server, "DEBUG", "DIGEST") == call(redis, "DEBUG", "DIGEST")
+        assert_reloads(server)
+    finally:
+        redis.kill()
+        server.kill()
 
 
 def test_the_aof_of_an_earlier_release_keeps_its_ties() -> None:
