@@ -212,6 +212,15 @@ class Listeners:
         return bool(found)
 
 
+def silence(dropped: Sequence[Listener], kept: Sequence[Staged]) -> None:
+    """Stop the `dropped` sockets listening in all processes, unless a duplicate is `kept`."""
+    in_use = {os.fstat(listener.fileno()).st_ino for one in kept for listener in one.listeners}
+    for listener in dropped:
+        if os.fstat(listener.fileno()).st_ino not in in_use:
+            with contextlib.suppress(OSError):  # `stage` may have stopped it already
+                listener.shutdown(socket.SHUT_RDWR)
+
+
 def describe(listener: socket.socket) -> str:
     """Format a listening socket's address as host:port, [ipv6]:port or a Unix socket path."""
     if listener.family == socket.AF_UNIX:

@@ -78,6 +78,15 @@ def test_plain_clients_on_the_tls_port_are_dropped_and_logged(server: Shardis) -
     assert pings(server)
 
 
+def test_the_plain_and_the_tls_port_can_be_swapped(server: Shardis, plain: RespClient) -> None:
+    assert set_all(plain, port=server.tls_port, tls_port=server.port) == OK
+    for port, context in (server.port, client_context()), (server.tls_port, None):
+        with RespClient(port, tls=context) as client:
+            assert client.call("PING") == PONG
+    assert set_all(plain, port=server.port, tls_port=server.tls_port) == OK
+    assert pings(server)
+
+
 def test_client_certificates_are_asked_for_as_configured(
     server: Shardis, plain: RespClient
 ) -> None:

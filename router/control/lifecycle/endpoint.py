@@ -9,8 +9,6 @@ The change takes three steps, so that a failure leaves the current sockets in us
 
 from __future__ import annotations
 
-import contextlib
-import socket
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -133,9 +131,7 @@ class Endpoint:
             change.given_up = self._listeners.commit(change.sockets, settings)
             change.given_up += self._members.commit(change.members, settings)
             # The other new values, such as `protected-mode no`, are not meant for these sockets.
-            for listener in change.given_up:
-                with contextlib.suppress(OSError):  # `stage` may have stopped it already
-                    listener.shutdown(socket.SHUT_RDWR)
+            listeners.silence(change.given_up, [change.sockets, *change.members])
 
     async def set_primary_port(self, is_open: bool) -> bool:
         """Open or close the `primary-port` listener in all workers.
