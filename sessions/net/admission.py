@@ -92,30 +92,34 @@ class Admission:
             connection.send(refusal)
         return None
 
-    def admit(self, connection: socket.socket, *, is_main_port: bool = True) -> bytes | None:
+    def admit(
+        self, connection: socket.socket, *, is_main_port: bool = True, has_memory: bool = True
+    ) -> bytes | None:
         """Count a new connection towards maxclients, and enable TCP keepalive on it.
 
         Return None if it is admitted, or the error to send if there is no room. Raises OSError.
         With `is_main_port`, it may use one of the extra connections kept for replicas and
-        sentinels.
+        sentinels. Without `has_memory`, only those are left.
         """
         keep_alive(connection, int(self.settings["tcp-keepalive"]))
-        if self._connect() > self.settings["maxclients"] and not (
-            is_main_port and has_reserve(self.settings) and self._reserve.enter(connection)
-        ):
+        is_over = self._connect() > self.settings["maxclients"]
+        may_reserve = is_main_port and (has_reserve(self.settings) or not is_over)
+        if (is_over or not has_memory) and not (may_reserve and self._reserve.enter(connection)):
             self._disconnect()
             self.rejected_connections += 1
             return TOO_MANY
         return None
 
-    def evict_from_reserve(self, sessions: Iterable[Session | None]) -> None:
-        """Disconnect the clients admitted beyond maxclients, except replicas and sentinels.
+    def evict_from_reserve(
+        self, sessions: Iterable[Session | None], has_memory: Callable[[], bool]
+    ) -> None:
+        """Disconnect the clients admitted without room, except replicas and sentinels.
 
         Each client first gets a grace period to show that it is one of those (`Reserve.intruders`).
         """
         if not self._reserve.is_used:
             return
-        has_room = self._connect() - 1 <= self.settings["maxclients"]
+        has_room = self._connect() - 1 <= self.settings["maxclients"] and has_memory()
         self._disconnect()
         for session in self._reserve.intruders(sessions, has_room=has_room):
             self.rejected_connections += 1

@@ -166,7 +166,7 @@ class Connections:
         if now >= self._retry_tls_at:
             self._load_tls()
         self.dispatcher.trim_idle()
-        self.admission.evict_from_reserve(self.dispatcher.sessions)
+        self.admission.evict_from_reserve(self.dispatcher.sessions, self.tls.has_memory)
         self.memory.check(now)
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()

@@ -8,7 +8,7 @@ new connection from one of them looks like any other. So when the server is full
 3. If it does not, or if it runs a data command first, it is disconnected.
 
 The grace period is also long enough for a health check, an INFO from another server, or an
-operator's CONFIG SET.
+operator's CONFIG SET. TLS connections also use the reserve once memory is too short for more.
 """
 
 from __future__ import annotations

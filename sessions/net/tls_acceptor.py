@@ -78,15 +78,13 @@ class TlsAcceptor:
         new session, before any command runs. If `refusal` is set, the client instead gets that
         error and is disconnected.
         """
-        if self._is_short_of_memory():
-            self._admission.rejected_connections += 1
-            connection.close()
-            return
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         # Only `primary-port` passes `on_session`. Other clients may use the connections beyond
         # maxclients that are kept for replicas and sentinels (sessions/net/reserve).
         is_main_port = on_session is None
-        if stream is None or self._admission.admit(connection, is_main_port=is_main_port):
+        if stream is None or self._admission.admit(
+            connection, is_main_port=is_main_port, has_memory=self.has_memory()
+        ):
             connection.close()  # an error reply would cost a handshake
             return
         handshake = Handshake(connection, peer, stream, refusal, on_session)
@@ -94,15 +92,15 @@ class TlsAcceptor:
         self._timeouts[handshake] = timeout
         self._wait(handshake, select.EPOLLIN)
 
-    def _is_short_of_memory(self) -> bool:
-        """Whether a shortage has admitted its share of connections, beyond those it began with."""
+    def has_memory(self) -> bool:
+        """False once a shortage has admitted its share of additional connections."""
         if PRESSURE.poll() < Level.REFUSE:
             self._count_at_shortage = None
-            return False
+            return True
         count = self._admission.connections["tls"] + len(self._timeouts)
         if self._count_at_shortage is None:
             self._count_at_shortage = count
-        return (count - self._count_at_shortage) * CONNECTION_BYTES >= PRESSURE.unit_bytes // 2
+        return (count - self._count_at_shortage) * CONNECTION_BYTES < PRESSURE.unit_bytes // 2
 
     def _wait(self, handshake: Handshake, events: int) -> None:
         handshake.is_queued = False

@@ -5,6 +5,8 @@ import itertools
 
 import pytest
 
+from actors.system.descriptors import RESERVED_CLIENTS
+from sessions.net.admission import TOO_MANY
 from tests.support.certificates import HAS_OPENSSL, client_context
 from tests.support.memory_peak import MemoryPeak
 from tests.support.patience import until
@@ -28,9 +30,15 @@ def test_new_connections_are_refused_only_while_memory_is_short(own_server):
     def connect(stack):
         with contextlib.suppress(OSError):
             client = stack.enter_context(RespClient(server.tls_port, tls=context))
-            assert client.call("GET", 0) == bulk(VALUE)
-            return client
+            if (reply := client.call("GET", 0)) != TOO_MANY:
+                assert reply == bulk(VALUE)
+                return client
         return None
+
+    def is_served(client):
+        with contextlib.suppress(OSError):
+            return client.call("PING") == b"+PONG\r\n"
+        return False
 
     with RespClient(server.port) as plain, MemoryPeak(server.pid) as memory:
         assert set(plain.pipeline(("SET", n, VALUE) for n in range(700))) == {b"+OK\r\n"}
@@ -38,8 +46,11 @@ def test_new_connections_are_refused_only_while_memory_is_short(own_server):
             clients = []
             while len(clients) < 950 and (client := connect(stack)):
                 clients.append(client)
-            assert 300 < len(clients) < 950
-            assert {client.call("PING") for client in clients} == {b"+PONG\r\n"}
+            # The last ones were in the reserve, which they have to leave.
+            until(lambda: not is_served(clients[-1]))
+            served = [is_served(client) for client in clients]
+            assert 300 < served.index(False) < 950 - RESERVED_CLIENTS
+            assert until(lambda: connect(stack))
             assert memory.peak_bytes() < 124 * MB
         with contextlib.ExitStack() as stack:
             until(lambda: connect(stack))
