@@ -109,7 +109,7 @@ def drift(reading: Reading) -> Iterator[Finding]:
     if users := reading.info.get("shared_config_unfiled"):
         yield advice(
             f"No member's files match the passwords and permissions in effect for {users}.",
-            "Files on new machines add no permission, and remove none that only a command gave. "
+            "Files on new machines add no permission, and remove none that no file ever gave. "
             "Check ACL GETUSER. To apply the files, run ACL LOAD or ACL SETUSER. To keep what is "
             "in effect, run ACL SAVE or CONFIG REWRITE on every member, and update your templates.",
         )
