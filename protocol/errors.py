@@ -39,6 +39,7 @@ NAN_OR_INFINITY = b"ERR increment would produce NaN or Infinity"
 DEMOTED = (
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
+READ_ONLY = b"READONLY You can't write against a read only replica."
 NO_REPLICAS = b"NOREPLICAS Not enough good replicas to write."
 UNCONFIRMED = b"NOREPLICAS No replica is confirming writes, which min-sync-replicas requires."
 STUCK = b"STUCK "  # followed by the cause; unlike LOADING, sentinels take it to mean down

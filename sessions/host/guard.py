@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from actors.ipc.health import Health
 from actors.ipc.messages import Refuse
 from protocol.commands import F
-from protocol.errors import NO_REPLICAS, STUCK, UNCONFIRMED
+from protocol.errors import NO_REPLICAS, READ_ONLY, STUCK, UNCONFIRMED
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 from sessions.host.clients import sessions_of
@@ -137,7 +137,9 @@ class Guard:
         refusals = dict(self._ordered)
         if not refusals["writes"] and self._lacks_replicas():
             refusals["writes"] = NO_REPLICAS
-        self._scripts.refused_writes = refusals["writes"] or None
+        # A promotion pauses new writes until its stream has begun, but not the scripts in flight.
+        is_read_only = self._settings["replicaof"] and self._settings["replica-read-only"]
+        self._scripts.refused_writes = refusals["writes"] or (READ_ONLY if is_read_only else None)
         self._scripts.refused_data = refusals.get("data") or None
         if self._reactor is None:
             return

@@ -15,7 +15,7 @@ from functools import partial
 from operator import gt
 from typing import TYPE_CHECKING, Any, Final
 
-from actors.ipc.boot import REPLICATOR, Topology
+from actors.ipc.boot import Topology
 from actors.ipc.page import SharedPage
 from lua.flags import ScriptFlags, command_flags, flags_of_call
 from persistence.files.layout import slots_mask
@@ -143,7 +143,6 @@ class ShardPort(Barriers):
         Slots that this node has removed with CLUSTER DELSLOTS stay unassigned.
         """
         self.topology = topology
-        self.settings["has-replicator"] = REPLICATOR in dict(topology.workers)
         slots = topology.slots
         if self.dropped is not None:
             slots = without(slots, self.dropped, self.index)

@@ -198,9 +198,7 @@ class ShardProcess:
             board=boot.health.confirmations,
         )
         self.port: ShardPort | None = None
-        reactor = holding = None
         if boot.topology.nodes:
-            from sessions.host.holding import Holding
             from shards.port.port import ShardPort
 
             self.port = ShardPort(
@@ -216,9 +214,8 @@ class ShardProcess:
             self.port.dropped = self.values.pop("dropped-slots", {}).get(boot.index)
             self.port.install(boot.topology)
             self.port.dispatcher.renames = renames
-            reactor = self.port.reactor
-            holding = Holding(self.port, boot.health, boot.rounds, boot.index, self.values)
-        self.guard = Guard(boot.health, self.values, self.scripts, reactor, holding)
+        reactor = None if self.port is None else self.port.reactor
+        self.guard = Guard(boot.health, self.values, self.scripts, reactor)
         self.guard.order(refusals)
         self._set_open_slots(self.values.pop("open-slots", ()), self.values.pop("closing-slot", -1))
         self.accounts = Accounts(table) if self.port is None else self.port.dispatcher.accounts

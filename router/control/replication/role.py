@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import SetConfig, SyncStep
-from protocol.errors import NO_REPLICAS
+from protocol.errors import NO_REPLICAS, READ_ONLY
 from protocol.settings.cluster_mode import is_cluster_node
 from replication import orders
 from replication.history import Position
@@ -52,7 +52,6 @@ For example, a snapshot goes ahead without a replication position after this lon
 replicator may be applying commands that are themselves waiting for the snapshot.
 """
 ROLE_CHANGE: Final = "role change"
-READ_ONLY: Final = b"READONLY You can't write against a read only replica."
 LINK_DOWN: Final = (
     b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
 )
