@@ -43,6 +43,10 @@ cdef int64_t raise_to(int64_t *at, int64_t value) noexcept nogil:
     return max(old, value)
 
 
+cdef inline bint has_overtakable(const Progress *row) noexcept nogil:
+    return load(&row.unnumbered) or load(&row.overtakable) > load(&row.admitted)
+
+
 def port_receiver(int shard):
     """The receiver index of a shard's own port. That of a worker is its own index."""
     return <int>WORKERS_MAX + shard
@@ -138,6 +142,13 @@ cdef class Rounds:
                 return done
         return limit
 
+    def awaits_overtakable(self, int shard, int64_t position):
+        """Whether a shard may have to admit an overtakable run up to this position."""
+        if not 0 <= shard < <int>SHARDS_MAX:
+            raise ValueError(f"invalid shard index {shard}")
+        return has_overtakable(&self.progress[shard]) and (
+            self._admitted_by(shard, self.workers(), position) < position)
+
     cpdef int64_t ordered(self) except -1:
         """A position up to which no write has overtaken one that has yet to run. It never falls.
 
@@ -147,11 +158,9 @@ cdef class Rounds:
         cdef int64_t lowest = self.latest()
         cdef int shard, shards = <int>load(&self.counters.overtaken_shards)
         cdef const Contention *contention = contention_in(self.base, self.size)
-        cdef const Progress *row
         cdef list workers = None
         for shard in range(shards):
-            row = &self.progress[shard]
-            if load(&row.unnumbered) or load(&row.overtakable) > load(&row.admitted):
+            if has_overtakable(&self.progress[shard]):
                 workers = workers or self.workers()
                 lowest = self._admitted_by(shard, workers, lowest)
         for shard in range(shards):     # afterwards, because a gap begins during an admission

@@ -115,7 +115,7 @@ cdef class HeldReplies:
         if self.is_on:
             if session.id and may_reveal(session):
                 ticket = word_load(&self.words.written)
-        elif self.rounds is not None and session.id and not session.debugs:
+        elif self.rounds is not None and session.id and session.reader is None:
             position = self.rounds.latest() if session.unplaced_writes else session.written_at
         cdef bint must_wait = not self._may_go(ticket, position)
         fresh = ready_bytes(&session.output, &is_whole)

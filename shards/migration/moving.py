@@ -715,6 +715,9 @@ class Moving:
         After the last keys, start serving their slots. Return False if the migration must start
         over, because its deadline has passed or earlier keys may have been lost.
         """
+        # Order this shard's next writes, such as expiries, after the source's for the replicas.
+        if message["sealed"] and not self._executor.take_position_in_order():
+            return False
         # A restart, flush or SWAPDB since the import began may have lost the earlier keys.
         if self._exchanges != self._keyspace.exchanges:
             return False
@@ -736,8 +739,6 @@ class Moving:
             if not self._is_in_time(message):
                 self._note_sealed(False)
                 return False
-            # Order this shard's next writes, such as expiries, after the source's for the replicas.
-            self._executor.take_position()
             self._show(self._coming)
             self._arrived = True
             self._tell_runner()

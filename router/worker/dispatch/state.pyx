@@ -121,7 +121,9 @@ cdef int close_run(WorkerState worker, Session session, bint is_inner) except -1
 
 cdef int order_write(WorkerState worker, Session session, int32_t shard, RunHeader *run) except -1:
     """Make a run overtakable, or else pin its session to the shard: see stream_order.pxd."""
+    cdef bint has_ports = worker.cluster is not None and worker.gate is None
     if (session.spans_shards and not (worker.has_gaps or may_defer(run) or run.flags & RUN_BULK)
+            and not has_ports
             and worker.coordinator.bundler.accepts(shard, True)):
         run.overtakable = worker.shards[shard].overtakable = True
     else:

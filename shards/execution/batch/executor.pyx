@@ -296,10 +296,11 @@ cdef class Executor:
 
         `times` has (id, time of the commit) from the other shards. They stay locked. O(parts)
         """
+        if not self.take_position_in_order():
+            self.take_position()
         for id, time_ms in times:
             if id in self.transactions:
                 (<Transaction>self.transactions[id]).time_ms = time_ms
-        self.take_position()
         for id, number in transactions:
             self.parked.complete(self.transactions.get(id), number)
 
@@ -586,6 +587,24 @@ cdef class Executor:
         """Order what this shard writes next, outside any round, after everything so far."""
         if self.inbox.rounds is not None:
             self.store.position = self.inbox.rounds.take()
+
+    def take_position_in_order(self):
+        """Like `take_position`, after admitting the pipelined writes that it would reorder.
+
+        This executes commands. Returns False, and takes no position, if one has yet to arrive.
+        """
+        cdef Rounds rounds = self.inbox.rounds
+        if rounds is None:
+            return True
+        cdef int64_t position = rounds.take()
+        cdef bint has_served = True
+        while rounds.awaits_overtakable(self.inbox.shard, position):
+            if not has_served:
+                return False
+            self.inbox.horizon = max(self.inbox.horizon, position + 1)
+            has_served = self.serve_ready() != 0
+        self.store.position = max(self.store.position, position)
+        return True
 
     cdef int _note_read(self, uint32_t link, const ReadHeader *header) except -1:
         cdef Peer peer = peer_of(self.answers, link)
