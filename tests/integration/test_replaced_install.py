@@ -15,6 +15,7 @@ import pytest
 
 from router.common.pinned_code import SERVER_PACKAGES
 from router.common.pinned_files import OverwrittenError, PinnedFile
+from router.control.lifecycle.upgrade_new import DATA
 from tests.support.datasets import ask
 from tests.support.patience import until
 from tests.support.replicas import OK, call, crash, follow, running
@@ -30,7 +31,7 @@ import json, os, socket
 channel = socket.socket(fileno=int(os.environ["SHARDIS_PREDECESSOR"]))
 while json.loads(channel.recv(65536))["listeners"]:
     pass
-channel.send(json.dumps({"pid": os.getpid(), "version": "9", "data": {}}).encode())
+channel.send(json.dumps({"pid": os.getpid(), "version": "9", "data": %r}).encode())
 channel.recv(65536)
 """
 
@@ -80,8 +81,10 @@ def test_a_server_outlives_its_installation_and_a_failed_upgrade(tmp_path):
             follow(replica, server)
         crash(server, "worker0")
 
+        with server.client(60) as client:
+            data = {name: ask(client, "CONFIG", "GET", name)[1].decode() for name in DATA}
         (server.folder / "router").mkdir(parents=True)
-        (server.folder / "router" / "main.py").write_text(FAILS_AFTER_THE_HANDOVER)
+        (server.folder / "router" / "main.py").write_text(FAILS_AFTER_THE_HANDOVER % data)
         assert "before it was ready" in as_json(server, "upgrade", code=1)["error"]
         until(lambda: call(server, "DBSIZE") == b":2\r\n")
         check_modules(server)
