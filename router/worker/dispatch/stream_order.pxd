@@ -5,8 +5,8 @@ next write may go to another shard at once. Such a run is *overtakable*, and its
 order if it has to park it (shards/execution/batch/overtaking).
 
 Any other write pins its session to its *place* until everything is answered: a cross-shard write,
-which commits after its position, and a run that is likely to wait. So does every run if the shards have
-ports of their own, whose commands push the runs in flight to a later position. Later requests
+which commits after its position, and a run that is likely to wait. So does every run if the shards
+have ports of their own, whose commands push the runs in flight to a later position. Later requests
 follow it only to the same shard, or into the same open bundle.
 """
 
