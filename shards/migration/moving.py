@@ -550,6 +550,10 @@ class Moving:
             case "slots-size":
                 return self._size(message["slots"])
             case "slots-put":
+                # Order this shard's next writes, such as expiries, after the source's for the
+                # replicas. That executes clients' commands, whose effects must not be restricted.
+                if message["sealed"] and not self._executor.take_position_in_order():
+                    return 0
                 began = time.thread_time()  # being preempted is no reason for smaller steps
                 with self._context.effects.only(TO_AOF), self._incoming:
                     if not self._put(message):
@@ -715,9 +719,6 @@ class Moving:
         After the last keys, start serving their slots. Return False if the migration must start
         over, because its deadline has passed or earlier keys may have been lost.
         """
-        # Order this shard's next writes, such as expiries, after the source's for the replicas.
-        if message["sealed"] and not self._executor.take_position_in_order():
-            return False
         # A restart, flush or SWAPDB since the import began may have lost the earlier keys.
         if self._exchanges != self._keyspace.exchanges:
             return False

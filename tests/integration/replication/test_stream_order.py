@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.patience import until
 from tests.support.replicas import OK, ManualReplica, await_sync, call, follow, info, running
+from tests.support.resp_client import parse
 from tests.support.servers import free_port
 
 pytestmark = pytest.mark.long
@@ -45,6 +46,7 @@ def checking_order(primary):
             yield
         assert call(primary, "LPUSH", "end", 1) == b":1\r\n"
         keys = [args[1] for args in stream.read_through(b"LPUSH") if args[0] == b"INCR"]
+    assert [int(parse(call(primary, "GET", key)).value) for key in KEYS] == [len(keys) / 2] * 2
     assert len(keys) > 100
     assert sum(first == second for first, second in itertools.pairwise(keys)) == 0
 
@@ -59,8 +61,10 @@ def test_writes_at_a_shard_port_reorder_no_pipeline():
 
 
 def test_moving_slots_reorders_no_pipeline():
-    with running(shards=2) as primary, checking_order(primary):
-        for shard in [1, 0] * 30:
+    # These keep the shards busy, so that rounds wait for them when a slot arrives.
+    slow = [[("EVAL", "for _ = 1, 20000 do end", 1, b"{%b}slow" % key)] * 8 for key in KEYS]
+    with running(shards=2) as primary, checking_order(primary), repeating(primary, *slow):
+        for shard in [1, 0] * 60:
             assert call(primary, "SHARDIS", "MOVE", shard, "0-99").startswith(b":")
             until(lambda: b'"running"' not in call(primary, "SHARDIS", "MOVES"))
 
