@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support.moving import move
 from tests.support.patience import until
 from tests.support.replicas import OK, ManualReplica, await_sync, call, follow, info, running
 from tests.support.resp_client import parse
@@ -62,11 +63,11 @@ def test_writes_at_a_shard_port_reorder_no_pipeline():
 
 def test_moving_slots_reorders_no_pipeline():
     # These keep the shards busy, so that rounds wait for them when a slot arrives.
-    slow = [[("EVAL", "for _ = 1, 20000 do end", 1, b"{%b}slow" % key)] * 8 for key in KEYS]
-    with running(shards=2) as primary, checking_order(primary), repeating(primary, *slow):
-        for shard in [1, 0] * 60:
-            assert call(primary, "SHARDIS", "MOVE", shard, "0-99").startswith(b":")
-            until(lambda: b'"running"' not in call(primary, "SHARDIS", "MOVES"))
+    slow = [[("EVAL", "for _ = 1, 200000 do end", 1, b"{%b}slow" % key)] * 2 for key in KEYS]
+    block = [("MULTI",), ("SET", "{a}block", 1), ("SET", "{b}block", 1), ("EXEC",)]
+    with running(shards=2) as primary, checking_order(primary), repeating(primary, *slow, block):
+        for shard in [1, 0] * 12:
+            assert move(primary, "0-99", shard)["slots_moved"] == 100
 
 
 @pytest.mark.parametrize("shards", [1, 2])
