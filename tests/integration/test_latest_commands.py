@@ -26,9 +26,12 @@ def client(server):
 
 
 def block(server, client, *call):
-    before = int(info(server, "clients")["blocked_clients"])
+    def count():
+        return int(info(server, "clients")["blocked_clients"])
+
+    before = count()
     client.send(encode(*call))
-    until(lambda: int(info(server, "clients")["blocked_clients"]) == before + 1)
+    until(lambda: count() == before + 1, what=lambda: (before, count(), client.is_quiet(0)))
 
 
 def test_blmovem_exactly_waits_until_the_list_is_long_enough(server, client):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -62,8 +63,8 @@ class Router:
         supervisor.ask = AsyncMock(side_effect=lambda _, order, **__: self.step(order["op"])())
         scheduler = Scheduler()
         scheduler.wait_for = self.awaited("wait for AOF files")
-        sockets = Mock(abandon=self.step("close new sockets"))
-        old = [Mock(shutdown=self.step("stop old socket"))]
+        sockets = Mock(abandon=self.step("close new sockets"), listeners=[])
+        old = [Mock(shutdown=self.step("stop old socket"), fileno=sys.__stderr__.fileno)]
         listeners = Mock(stage=self.step("bind", sockets), commit=self.step("use sockets", old))
         members = Mock(stage=Mock(return_value=[]), commit=Mock(return_value=[]))
         place = Mock(claim_for=self.step("claim"), hold=self.step("hold"), stay=self.step("stay"))

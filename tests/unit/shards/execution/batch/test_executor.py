@@ -208,7 +208,7 @@ def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
     shard = Shard()
     shard.executor.answers.inline_bytes_max = INLINE_BYTES
     # Just above the size of the inline replies when `count` is 6.
-    shard.executor.answers.out_bytes_max = 390_108
+    shard.executor.answers.out_bytes_max = 390_116
     value = b"x" * 65_000
     shard.call("SET", "small", value)
     shard.keyspace.set_string(0, b"blob", b"y" * 100_000)
