@@ -44,8 +44,8 @@ def test_a_failover_during_a_stall_loses_no_acknowledged_write(stall, is_pipelin
         with primary.client() as writer, primary.client() as other:
             both = [("INCR", "{a}2"), ("INCR", "{b}2")]
             other.pipeline(both * 2)
-            acknowledged = b""
             with stall(primary), contextlib.suppress(TimeoutError, ConnectionError):
+                acknowledged = writer.call("INCR", "b")  # behind a pipeline, none may be
                 other.send(b"".join(encode(*one) for one in both * is_pipelined))
                 try:
                     while (reply := writer.call("INCR", "b", timeout=2)).startswith(b":"):
