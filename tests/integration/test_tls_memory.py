@@ -10,6 +10,7 @@ from sessions.net.admission import TOO_MANY
 from tests.support.certificates import HAS_OPENSSL, client_context
 from tests.support.memory_peak import MemoryPeak
 from tests.support.patience import until
+from tests.support.replicas import info
 from tests.support.resp_client import RespClient, bulk
 
 MB = 1 << 20
@@ -50,6 +51,7 @@ def test_new_connections_are_refused_only_while_memory_is_short(own_server):
             until(lambda: not is_served(clients[-1]))
             served = [is_served(client) for client in clients]
             assert 300 < served.index(False) < 950 - RESERVED_CLIENTS
+            assert served.count(False) <= int(info(server, "stats")["rejected_connections"])
             assert until(lambda: connect(stack))
             assert memory.peak_bytes() < 124 * MB
         with contextlib.ExitStack() as stack:
