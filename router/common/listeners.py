@@ -214,9 +214,9 @@ class Listeners:
 
 def silence(dropped: Sequence[Listener], kept: Sequence[Staged]) -> None:
     """Stop the `dropped` sockets listening in all processes, unless a duplicate is `kept`."""
-    in_use = {os.fstat(listener.fileno()).st_ino for one in kept for listener in one.listeners}
+    in_use = {_place(listener) for one in kept for listener in one.listeners}
     for listener in dropped:
-        if os.fstat(listener.fileno()).st_ino not in in_use:
+        if _place(listener) not in in_use:
             with contextlib.suppress(OSError):  # `stage` may have stopped it already
                 listener.shutdown(socket.SHUT_RDWR)
 

@@ -1,4 +1,4 @@
-"""Decides when a process holds its replies for the replicas' sake.
+"""Decides when a worker holds its replies for the replicas' sake.
 
 With min-sync-replicas, they wait until replicas confirm the writes. This module says for how long,
 and when to refuse commands because replicas are missing or silent. On any other primary with a
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 WATCH_SECONDS: Final = 0.05
 """The polling interval for held replies, in case the replicator is down and sends no wake-up."""
 ORDER_POLL_SECONDS: Final = 0.001
-"""No shard announces that another process's pipeline has run, so an idle process polls."""
+"""No shard announces that another worker's pipeline has run, so an idle worker polls."""
 
 logger = logging.getLogger("shardis")
 
 
 class Holding:
-    """Holds back a worker's replies until replicas confirm the writes, for min-sync-replicas.
+    """Holds back a worker's replies for min-sync-replicas, or for the order of the stream.
 
     It also tells the worker when to refuse commands, through `refuses_writes` and `refuses_reads`.
     `worker` is the worker's index, and `settings` is the live configuration.
@@ -104,7 +104,7 @@ class Holding:
             replies.turn_on()
             host.reactor.held = replies
             host.acks.nudge()
-        if is_primary and settings.get("has-replicator"):
+        if keeps_order := is_primary and settings.get("has-replicator"):
             replies.rounds, host.reactor.held = self._rounds, replies
         was_empty = replies.is_empty
         self._release()
@@ -115,12 +115,12 @@ class Holding:
         # The lease lasts while a replica is receiving, however long a large write takes.
         if not self._board.has_lease and (count := replies.expire(self._timeout_us)):
             logger.warning("Disconnected %d clients whose replies no replica confirmed", count)
-        if not (is_primary and settings.get("has-replicator")):
+        if not keeps_order:
             replies.rounds = None
         if not (is_wanted and is_primary):
             replies.turn_off()
             # By then, the last held replies have been flushed.
-            if replies.rounds is None and replies.is_empty and was_empty:
+            if not keeps_order and replies.is_empty and was_empty:
                 host.reactor.held = None
         if not was_empty:
             host.schedule_flush()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import sys
+import socket
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -64,7 +64,7 @@ class Router:
         scheduler = Scheduler()
         scheduler.wait_for = self.awaited("wait for AOF files")
         sockets = Mock(abandon=self.step("close new sockets"), listeners=[])
-        old = [Mock(shutdown=self.step("stop old socket"), fileno=sys.__stderr__.fileno)]
+        old = [Mock(shutdown=self.step("stop old socket"), family=socket.AF_INET)]
         listeners = Mock(stage=self.step("bind", sockets), commit=self.step("use sockets", old))
         members = Mock(stage=Mock(return_value=[]), commit=Mock(return_value=[]))
         place = Mock(claim_for=self.step("claim"), hold=self.step("hold"), stay=self.step("stay"))
