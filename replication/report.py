@@ -24,7 +24,7 @@ class RoleState(NamedTuple):
     backlog_size: int
     failover_state: str
     damage: str  # why the dataset is incomplete, or "" if it is intact
-    is_confirmed: bool  # every process accepts or refuses writes according to this role
+    is_confirmed: bool  # every process accepts or refuses commands according to this state
     is_settled: bool  # the last change of role has taken effect
     shards_respond: bool
     has_replicator: bool

@@ -336,9 +336,9 @@ class Replication:
             self._set_primary(None)
 
     async def confirmed(self) -> None:
-        """Wait until every process accepts or refuses writes according to the latest role.
+        """Wait until every process accepts or refuses commands by the latest role and links.
 
-        Await this before showing the role, or a client that reads "master" could get READONLY.
+        Await this before showing those, or a client that reads "master" could get READONLY.
         A stuck process is not waited for.
         """
         while self._confirming is not None and not self._confirming.done():
@@ -364,9 +364,15 @@ class Replication:
                 async with asyncio.timeout(SETTLE_SECONDS_MAX):
                     await self.settled()
 
-    def _set_primary(self, primary: Address | None) -> None:
-        # Create the task first, because any message below publishes the role. It runs after them.
+    def _request_confirmation(self) -> None:
+        """Hold back INFO and ROLE until the processes have read the messages about to be sent.
+
+        Call this before sending them, because any message publishes the new state.
+        """
         self._confirming = asyncio.ensure_future(self.writes.confirm())
+
+    def _set_primary(self, primary: Address | None) -> None:
+        self._request_confirmation()
         self.is_blank |= self.primary is None  # assume no keys until they are counted
         self._awaits_sync |= self.primary is None
         self._has_joined |= primary is None
@@ -510,7 +516,10 @@ class Replication:
             writes = data = ping = ASKING
         if self.damaged:
             writes = data = ping = DAMAGED
-        self._refusals.restrict(Restrictions(writes, data, ping, saving=self.damaged))
+        restrictions = Restrictions(writes, data, ping, saving=self.damaged)
+        if self._is_serving and restrictions != self._refusals.restrictions:
+            self._request_confirmation()
+        self._refusals.restrict(restrictions)
         self.on_update()
 
     async def reconfigure(self) -> None:

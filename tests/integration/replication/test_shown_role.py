@@ -1,9 +1,9 @@
-"""Tests that a client which has seen the server's new role is served according to that role."""
+"""Tests that a client which has seen a new role or link state is served according to it."""
 
 import pytest
 
 from tests.support.patience import until
-from tests.support.replicas import OK, follow
+from tests.support.replicas import OK, call, follow
 from tests.support.resp_client import encode
 from tests.support.servers import Configuration, Shardis
 
@@ -13,12 +13,14 @@ import sys, time
 from router.control.publisher import Publisher
 from router.main import main
 
-refresh, published = Publisher.refresh, [None]
+refresh, published = Publisher.refresh, [(None, False, 0)]
 
 def refresh_and_stall(self):
     refresh(self)
-    if (primary := self._parts.replication.primary) != published[0]:
-        published[0] = primary
+    replication = self._parts.replication
+    shown = replication.primary, replication.is_link_up, replication.replicator.status.good_replicas
+    if shown != published[0]:
+        published[0] = shown
         time.sleep(0.5)
 
 Publisher.refresh = refresh_and_stall
@@ -28,7 +30,7 @@ sys.exit(main())
 
 @pytest.fixture
 def server():
-    """A server whose router stalls after it has published a role, before it tells the workers."""
+    """A server whose router stalls after it has published a change, before it tells the workers."""
     server = Shardis(Configuration(workers=2))
     command = server.command()
     at = command.index("router.main")
@@ -51,3 +53,27 @@ def test_a_write_follows_the_role_that_was_shown(own_server, server, question, r
         until(lambda: role + b"\r\n" in observer.call(*question))
         assert writer.call("SET", "key", "value") == (OK if role == b"master" else READ_ONLY)
         assert admin.read_reply() == OK
+
+
+@pytest.mark.parametrize(
+    ("is_primary", "setting", "down", "up", "error"),
+    [
+        (True, ("min-replicas-to-write", 1), b"good_slaves:0", b"good_slaves:1", b"-NOREPLICAS "),
+        (False, ("replica-serve-stale-data", "no"), b"status:down", b"status:up", b"-MASTERDOWN "),
+    ],
+    ids=["primary", "replica"],
+)
+def test_a_request_follows_the_link_that_was_shown(
+    own_server, server, is_primary, setting, down, up, error
+):
+    peer = own_server()
+    replica, primary = (peer, server) if is_primary else (server, peer)
+    request = ("DEL", "key") if is_primary else ("EXISTS", "key")
+    with server.client() as observer, server.client() as client:
+        assert client.call("CONFIG", "SET", *setting) == OK
+        assert call(replica, "REPLICAOF", "127.0.0.1", primary.port) == OK
+        until(lambda: up in observer.call("INFO", "replication"))
+        assert client.call(*request) == b":0\r\n"
+        peer.stop()
+        until(lambda: down in observer.call("INFO", "replication"))
+        assert client.call(*request).startswith(error)
