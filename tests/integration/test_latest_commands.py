@@ -25,22 +25,22 @@ def client(server):
         yield client
 
 
-def block(server, client, *call):
+def block(server, client, *call, others=0):
     def count():
         return int(info(server, "clients")["blocked_clients"])
 
-    before = count()
+    until(lambda: count() == others, what=count)  # rapid polls may still count an ended wait
     client.send(encode(*call))
-    until(lambda: count() == before + 1, what=lambda: (before, count(), client.is_quiet(0)))
+    until(lambda: count() == others + 1, what=lambda: (count(), client.is_quiet(0)))
 
 
 def test_blmovem_exactly_waits_until_the_list_is_long_enough(server, client):
     with server.client() as first, server.client() as second, server.client() as popper:
         client.call("RPUSH", "a", 1)
         block(server, first, "BLMOVEM", "a", "b", "LEFT", "RIGHT", 0, "EXACTLY", 3, "BULK")
-        block(server, second, "BLMOVEM", "a", "c", "LEFT", "LEFT", 0, "EXACTLY", 3, "OBO")
+        block(server, second, "BLMOVEM", "a", "c", "LEFT", "LEFT", 0, "EXACTLY", 3, "OBO", others=1)
         assert client.call("LPOP", "a") == b"$1\r\n1\r\n"
-        block(server, popper, "BLPOP", "a", "b2", 0)
+        block(server, popper, "BLPOP", "a", "b2", 0, others=2)
         client.call("RPUSH", "a", 1)
         assert popper.read_reply() == encode("a", 1)
         assert client.pipeline([["RPUSH", "a", 2, 3], ["LLEN", "a"]]) == [b":2\r\n"] * 2
