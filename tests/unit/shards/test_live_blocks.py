@@ -23,7 +23,8 @@ COLLECTIONS: dict[str, tuple[list[Word], int]] = {  # a command, and its minimum
     "dict of a set": (["SADD", "key", *(f"m{n}" for n in NUMBERS)], 100),
     "dict of a hash": (["HSET", "key", *(word for n in NUMBERS for word in (f"f{n}", "v"))], 100),
     "far members": (["SADD", "key", *(f"{n:0300}" for n in NUMBERS)], 1000),
-    "tree of scores": (["ZADD", "key", *(word for n in NUMBERS for word in (n, f"m{n}"))], 1100),
+    "tree of scores": (["ZADD", "key", *(word for n in NUMBERS for word in (n, f"m{n}"))], 60),
+    "far scored members": (["ZADD", "key", *(w for n in NUMBERS for w in (n, f"{n:0300}"))], 1060),
     "stream": (["XADD", "key", "1-1", "field", "value"], 3),
 }
 
