@@ -36,9 +36,14 @@ MAXMEMORY = {
 """In MiB, by the limit and whether the cache is plain."""
 
 
-def start_full(megabytes: int, is_plain: bool) -> None:
+def start_sized(megabytes: int, is_plain: bool) -> None:
+    """A running server takes a moment to notice its new limit."""
     service.start(megabytes, is_plain=is_plain)
     until(lambda: info("memory")["maxmemory"] == MAXMEMORY[megabytes, is_plain] * MIB)
+
+
+def start_full(megabytes: int, is_plain: bool) -> None:
+    start_sized(megabytes, is_plain)
     until(lambda: not info("memory")["maxmemory_reduced_for"])  # by the previous test
     with surviving(keeps=0.9):
         service.fill()
@@ -123,7 +128,7 @@ def idle_pool_connects(megabytes: int, count: int) -> None:
 
 def limit_is_raised() -> None:
     """In 256 MB, room for a second shard would leave too little for the queue."""
-    service.start(256)
+    start_sized(256, False)
     assert call("FLUSHALL", "SYNC") == OK
     for _ in range(55):
         assert call("RPUSH", f"queue:{next(NUMBERS)}", *[PAGE] * 20) == b":20\r\n"
