@@ -18,7 +18,8 @@ HARDWARE = "-accel tcg -icount shift=0 -cpu Westmere -smp 2 -m 3072 -nodefaults 
 KERNEL_OPTIONS = (
     "root=/dev/nvme0n1 rootwait rw init=/lib/systemd/systemd systemd.unit=agent.service "
     "console=ttyS0 panic=-1 mitigations=off init_on_alloc=0 tsc=reliable nowatchdog "
-    "maxcpus=1 cryptomgr.notests loglevel=4 systemd.journald.forward_to_console=1"
+    "maxcpus=1 cryptomgr.notests loglevel=4 systemd.journald.forward_to_console=1 "
+    "clearcpuid=cx16"  # QEMU 7.2 can corrupt the flags at cmpxchg16b, which ends in a panic
 )
 
 
