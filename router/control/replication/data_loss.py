@@ -7,7 +7,7 @@ not spread to its replicas. Any other server restarts all its shards from disk, 
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 
 from router.common.log import logger
@@ -110,14 +110,14 @@ class DataLoss:
             logger.warning("The full sync has replaced the damaged dataset")
             self._clear()
 
-    def accept_loss(self) -> Awaitable[None]:
+    async def accept_loss(self) -> None:
         """Resume serving after a shard has lost data, without the keys that were lost.
 
         Replicas that sync from this server will lose the same keys.
         """
         logger.warning("Data loss accepted (%s)", self._replication.damage.reason)
         self._clear()
-        return self._refusals.tell()
+        await self._refusals.tell()
 
     def _clear(self) -> None:
         self._replication.damage.clear()
