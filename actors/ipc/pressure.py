@@ -126,6 +126,7 @@ class Pressure:
         self.state = shared_words(sum(isinstance(one, _Word) for one in vars(Pressure).values()))
         self._reports = shared_words(PROCESSES * len(Holder) * _REPORT_FIELDS)
         self._drops, self._gaps = shared_words(len(Holder)), shared_words(PROCESSES)
+        self._reclaimers = shared_words(PROCESSES)
         self._own = 0, 0  # this process's PID and number
         self._vitals, self._key_bytes, self._cached_bytes = vitals, keys, cached
         self._clock = vitals.clock
@@ -187,6 +188,17 @@ class Pressure:
     def report_gaps(self, size: int) -> None:
         if (process := self._own_process()) is not None:
             self._gaps[process] = max(size, 0)
+
+    @property
+    def awaits_reclaim(self) -> bool:
+        """Whether writes that cannot be refused should wait, because a shard may return pages."""
+        if not (self.poll() and self.is_refusing):
+            return False
+        return any(self._reclaimers[process] for process in self._vitals.running())
+
+    def report_reclaim(self, *, is_pending: bool) -> None:
+        if (process := self._own_process()) is not None:
+            self._reclaimers[process] = is_pending
 
     @property
     def is_cache_shrinking(self) -> bool:

@@ -10,7 +10,8 @@ the interpreter's memory and partly used pages.
 While memory is short (actors/ipc/pressure), these steps follow each other without their usual
 delays, and take the whole background budget. Each pass then has its own sweep, because a cache
 evicts until pages return. A tight cache is short for good, so the hurry ends when it returns
-little, and begins again when the keys shrink or the shortage deepens.
+little, and begins again when the keys shrink or the shortage deepens. While writes are refused,
+a replica's stream waits for this work.
 """
 
 from __future__ import annotations
@@ -80,10 +81,18 @@ class Reclaimer:
         is_short = PRESSURE.level > (0 if has_shrunk else self._futile_level)
         return is_short or PRESSURE.is_cache_shrinking
 
+    @property
+    def _has_work(self) -> bool:
+        """Whether a reclaim is running, or would begin at an urgent check."""
+        accepted = self.initial if self._may_defrag() else self.baseline
+        return self._timer is None or self._is_excess(self._slack() - accepted)
+
     def hurry(self) -> None:
         """Check now if memory is short, unless the work has already begun."""
         # Gaps that have survived a sweep, like those of sorted sets, are not about to return.
         PRESSURE.report_gaps(self._slack() - self.baseline if PRESSURE.cache_limit else 0)
+        # Refusals can begin before the next call, so until then, assume that there is work.
+        PRESSURE.report_reclaim(is_pending=not PRESSURE.is_refusing or self._has_work)
         if self._timer is not None and self._is_urgent:
             self._timer.cancel()
             self.check()
@@ -153,8 +162,8 @@ class Reclaimer:
 
     def _may_defrag(self) -> bool:
         share = URGENT_CPU_SHARE_MAX if self._is_urgent else CPU_SHARE_MAX
-        rested = time.monotonic() - self.defrag_began
-        return self.needs_defrag and rested * share >= self.defrag_seconds
+        has_rested = (time.monotonic() - self.defrag_began) * share >= self.defrag_seconds
+        return self.needs_defrag and (has_rested or bool(PRESSURE.is_refusing))
 
     def _is_excess(self, slack: int) -> bool:
         share = URGENT_SLACK_SHARE_MIN if self._is_urgent else SLACK_SHARE_MIN

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from functools import partial
 
+from actors.ipc.pressure import PRESSURE
 from actors.system.redaction import redacted
 from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES
@@ -134,6 +135,8 @@ cdef class Applier:
         """Rounds wait like a client's writes, and while a key could be in either of two shards."""
         clients = self._host.clients
         is_paused = clients.timer is not None or self._awaits_disk
+        # A promotion cannot wait long for the rest of a closed connection's input.
+        is_paused |= PRESSURE.awaits_reclaim and not self._connection.failure
         return not (is_paused or clients.held or self._dispatcher.open_slots)
 
     cdef Round _split(self):

@@ -354,3 +354,22 @@ def test_large_writes_wait_for_eviction_that_lags(server, keys_mb, cached_mb, wa
     server.leave(100)
     server.leave(49)
     assert server.board.is_cache_shrinking == waits
+
+
+@pytest.mark.parametrize(
+    ("free_mb", "is_pending", "is_enforced", "waits"),
+    [
+        (29, True, True, True),
+        (31, True, True, False),
+        (29, False, True, False),
+        (29, True, False, False),
+    ],
+)
+def test_a_stream_waits_for_a_reclaim_only_while_writes_are_refused(
+    server, free_mb, is_pending, is_enforced, waits
+):
+    server.board.configure(0, is_enforced=is_enforced)
+    for board in server.within(SHARD):
+        board.report_reclaim(is_pending=is_pending)
+    server.leave(free_mb)
+    assert server.board.awaits_reclaim == waits
