@@ -191,8 +191,11 @@ class Pressure:
 
     @property
     def awaits_reclaim(self) -> bool:
-        """Whether writes that cannot be refused should wait, because a shard may return pages."""
-        if not (self.poll() and self.is_refusing):
+        """Whether writes that cannot be refused should wait, because a shard may return pages.
+
+        Beyond the limit, reclaiming has evidently not helped, and would only make them crawl.
+        """
+        if not (self.poll() and self.is_refusing and self._own_free > 0):
             return False
         return any(self._reclaimers[process] for process in self._vitals.running())
 

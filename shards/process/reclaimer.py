@@ -70,6 +70,7 @@ class Reclaimer:
         self.baseline = self.initial  # the least slack since the last sweep
         self.checks = 0  # consecutive checks that found excess slack
         self.needs_defrag = False  # slack has grown since the last defragmentation
+        self._is_pinned = False  # a snapshot hindered it, and the slack has not grown since
         self.defrag_began = self.defrag_seconds = 0.0  # the last one's start and CPU time
         self._futile_level = self._futile_used = 0  # when hurrying last returned little
         self.pace = Pace()
@@ -107,6 +108,7 @@ class Reclaimer:
         self.checks = self.checks + 1 if self._is_excess(slack - self.baseline) else 0
         has_grown = self.checks >= (1 if self._is_urgent else CHECKS_MIN)
         self.needs_defrag |= has_grown
+        self._is_pinned &= not has_grown
         is_retry_due = now >= self.retry_at or self._may_defrag()
         is_due = has_grown or (is_retry_due and self._is_excess(slack - self.initial))
         if is_due and not (self.keyspace.lazyfree_pending or self.compactor.is_running):
@@ -158,12 +160,14 @@ class Reclaimer:
         self.defrag_began, self.defrag_seconds = started, self.pace.cpu_seconds - cpu_before
         # Writes may have opened gaps as fast as the passes closed them.
         was_busy = keyspace.changes - changes > keyspace.total_size * WASTE_SHARE_MIN
-        self.needs_defrag = (was_busy and not is_done) or defrag.pinned > keyspace.total_size // 2
+        self._is_pinned = defrag.pinned > keyspace.total_size // 2
+        self.needs_defrag = (was_busy and not is_done) or self._is_pinned
 
     def _may_defrag(self) -> bool:
         share = URGENT_CPU_SHARE_MAX if self._is_urgent else CPU_SHARE_MAX
         has_rested = (time.monotonic() - self.defrag_began) * share >= self.defrag_seconds
-        return self.needs_defrag and (has_rested or bool(PRESSURE.is_refusing))
+        cannot_wait = bool(PRESSURE.is_refusing) and not self._is_pinned
+        return self.needs_defrag and (has_rested or cannot_wait)
 
     def _is_excess(self, slack: int) -> bool:
         share = URGENT_SLACK_SHARE_MIN if self._is_urgent else SLACK_SHARE_MIN

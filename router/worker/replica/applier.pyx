@@ -134,9 +134,7 @@ cdef class Applier:
     cdef bint _may_start(self) except -1:
         """Rounds wait like a client's writes, and while a key could be in either of two shards."""
         clients = self._host.clients
-        is_paused = clients.timer is not None or self._awaits_disk
-        # A promotion cannot wait long for the rest of a closed connection's input.
-        is_paused |= PRESSURE.awaits_reclaim and not self._connection.failure
+        is_paused = clients.timer is not None or self._awaits_disk or PRESSURE.awaits_reclaim
         return not (is_paused or clients.held or self._dispatcher.open_slots)
 
     cdef Round _split(self):

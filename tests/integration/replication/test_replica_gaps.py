@@ -20,7 +20,7 @@ def catch_up(primary, replica):
     until(lambda: int(info(replica)["master_repl_offset"]) >= offset, 60)
 
 
-def replace_every_other(primary, replica, *delete):
+def replace_every_other(primary, replica, *delete, during_save=False):
     """Replace half of the values with 36 MB of large ones, while the replica has 20 MB free.
 
     Return its memory limit and its peak.
@@ -35,6 +35,9 @@ def replace_every_other(primary, replica, *delete):
             assert client.call(*delete, *names) == b":1000\r\n"
         assert set(client.pipeline(("SET", n, bytes(MB // 8)) for n in range(36 * 8))) == {OK}
     assert call(replica, "CONFIG", "SET", "memory-limit", limit) == OK
+    if during_save:
+        assert call(replica, "CONFIG", "SET", "rdb-key-save-delay", 100_000) == OK
+        assert call(replica, "BGSAVE").startswith(b"+")
     with MemoryPeak(replica.pid) as memory:
         assert call(replica, "CLIENT", "UNPAUSE") == OK
         catch_up(primary, replica)
@@ -58,3 +61,11 @@ def test_the_stream_goes_on_if_the_gaps_cannot_be_returned():
             assert client.call("EVAL", FILL_HASH, 1, "h", COUNT, bytes(SIZE)) == b"$-1\r\n"
         limit, peak = replace_every_other(primary, replica, "HDEL", "h")
         assert peak > limit
+
+
+def test_the_stream_does_not_wait_for_a_snapshot():
+    with running(shards=1) as primary, running("--io-workers", "1", shards=1) as replica:
+        with primary.client(60) as client:
+            assert client.call("DEBUG", "POPULATE", COUNT, "key", SIZE) == OK
+        replace_every_other(primary, replica, "DEL", during_save=True)
+        assert info(replica, "persistence")["rdb_bgsave_in_progress"] == "1"

@@ -361,6 +361,8 @@ def test_large_writes_wait_for_eviction_that_lags(server, keys_mb, cached_mb, wa
     [
         (29, True, True, True),
         (31, True, True, False),
+        (1, True, True, True),
+        (-1, True, True, False),
         (29, False, True, False),
         (29, True, False, False),
     ],
