@@ -84,9 +84,10 @@ class Reclaimer:
 
     @property
     def _has_work(self) -> bool:
-        """Whether a reclaim is running, or would begin at an urgent check."""
-        accepted = self.initial if self._may_defrag() else self.baseline
-        return self._timer is None or self._is_excess(self._slack() - accepted)
+        """Whether a reclaim is running or due, other than a retry that a snapshot may hinder."""
+        accepted = self.initial if self.needs_defrag and not self._is_pinned else self.baseline
+        is_running = self._timer is None and not self._is_pinned
+        return is_running or self._is_excess(self._slack() - accepted)
 
     def hurry(self) -> None:
         """Check now if memory is short, unless the work has already begun."""
