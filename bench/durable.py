@@ -79,7 +79,7 @@ def start(stack: ExitStack, tools: Tools, options: argparse.Namespace, shards: i
 def compare(tools: Tools, options: argparse.Namespace) -> None:
     few, many = options.shards
     unit = "k/s, emulated" if options.emulated else "CPU µs"
-    print(f"| {unit} | Redis 8.8 | shards {few} | shards {many} | {many} over {few} |")
+    print(f"| {unit} | Redis 8 | shards {few} | shards {many} | {many} over {few} |")
     print("| --- | ---: | ---: | ---: | ---: |")
     ratios = []
     with ExitStack() as stack:

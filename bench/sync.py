@@ -116,7 +116,7 @@ def run(plan: Plan, workers: int, shards: int) -> None:
         for title, workload in ("50 writers", WRITE), ("50 writers, pipelined", SET):
             compare(plan, f"{title}: on, off", "0.7", Case(on, workload), Case(off, workload))
         with group_of(partial(start_redis, release="redis8", options=OPTIONS)) as redis:
-            title = "One writer: on, Redis 8.8 with WAIT 1"
+            title = "One writer: on, Redis 8 with WAIT 1"
             compare(plan, title, "1.3", Case(on, WRITE, 1), Case(redis, WRITE_AND_WAIT, 1))
         for title, workload in ("50 readers", READ), ("50 readers, pipelined", PIPELINED_READ):
             compare(plan, f"{title}: on, off", "1.0", Case(on, workload), Case(off, workload))
