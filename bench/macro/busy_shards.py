@@ -233,7 +233,7 @@ def summary(heavy: dict[str, Any], long: dict[str, Any] | None) -> str:
     """Return the README's sentences."""
     text = (
         "On [heavy commands](docs/evaluate/benchmarks.md#busy-shards) of about 0.1 ms, it reaches "
-        f"{mean_ratio(heavy, DEFAULT):.2f} times. That is not scaling: one shard gives "
+        f"{mean_ratio(heavy, DEFAULT):.2f} times. Most of that is not scaling: one shard gives "
         f"{mean_ratio(heavy, ONE):.2f}, and a shard for each core {mean_ratio(heavy, FIXED):.2f}."
     )
     if long is None:
