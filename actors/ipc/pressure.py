@@ -137,9 +137,9 @@ class Pressure:
         self._stated, self._is_started = container.STATED.size, True
 
     def set_stated_limit(self, size: int) -> None:
-        """Apply `memory-limit`: here at once, and in other processes at their next reading."""
+        """Apply `memory-limit`, so that the shared figures reflect it when this returns."""
         container.STATED.size = self._stated = size
-        self._due_ms = 0
+        self.read()
 
     def configure(self, maxmemory: int, *, is_enforced: bool) -> None:
         """Apply `maxmemory` and `memory-protection`. Without the latter, only GIVE_BACK remains."""
@@ -249,8 +249,10 @@ class Pressure:
         if not self._is_started:
             return self.level
         self._due_ms = self._clock() + READING_MS_MIN  # so that others do not join in
-        started = time.thread_time()
-        (limit, free, own_free), overflows = self._measure()
+        started, stated = time.thread_time(), self._stated
+        (limit, free, own_free), overflows = self._measure(stated)
+        if stated != self._stated:  # the process that changed it takes a newer reading
+            return self.level
         unit = self._unit(limit)
         highest = Level.GIVE_BACK if self._is_off else Level.DROP
         level = min(_level_of(free, unit, self.level), highest)
@@ -259,7 +261,7 @@ class Pressure:
         elif level > max(self.level, Level.GIVE_BACK):
             self.expect_eviction()
         self.free_bytes, self._own_free, self.unit_bytes = free, own_free, unit
-        if (limit := min(limit, self._stated or limit)) != self.limit_bytes:
+        if (limit := min(limit, stated or limit)) != self.limit_bytes:
             self.limit_bytes, self._most_free = limit, own_free
         self.level, self._peak_level = level, max(self._peak_level, level)
         self.is_refusing = self._must_refuse_writes() or (overflows and not self._is_off)
@@ -271,12 +273,12 @@ class Pressure:
         self._due_ms = self._clock() + int(max(wait_ms, cost_ms / READING_SHARE_MAX))
         return level
 
-    def _measure(self) -> tuple[container.Reading, bool]:
+    def _measure(self, stated: int) -> tuple[container.Reading, bool]:
         """Also return whether to refuse writes for a `memory-limit` that the reading leaves out.
 
         If the keys alone or the processes alone exceed that limit, it is not the real one.
         """
-        stated = container.STATED.size = self._stated
+        container.STATED.size = stated
         reading = container.read_kernel_memory()
         used, keys = container.STATED.usage() if stated else 0, self._key_bytes()
         held = self._total(_HELD, *Holder) if used > stated else 0

@@ -266,10 +266,28 @@ def test_a_slow_consumer_pays_for_the_shortage_that_it_causes(
 
 def test_a_cache_takes_writes_under_a_lowered_limit_unless_its_memory_grows(server):
     server.keys = server.cached = 300 * MB
-    server.limit = 350 * MB
+    server.limit, server.free = 350 * MB, -20 * MB
     server.board.set_stated_limit(server.limit)
     for free_mb, is_refusing in (-20, False), (-21, False), (-22, True), (9, False), (5, True):
         assert (server.leave(free_mb), server.board.is_refusing) == (Level.DROP, is_refusing)
+
+
+def test_a_new_limit_applies_before_the_next_poll(server):
+    server.leave(200)
+    server.board.set_stated_limit(320 * MB)
+    assert (server.board.limit_bytes, server.board.free_bytes) == (320 * MB, 20 * MB)
+
+
+def test_a_reading_under_the_old_limit_does_not_replace_a_newer_one(server, monkeypatch):
+    def lower_the_limit():
+        monkeypatch.setattr(container, "read_kernel_memory", lambda: server.kernel)
+        server.board.set_stated_limit(320 * MB)
+        server.board.poll()
+        return server.kernel
+
+    monkeypatch.setattr(container, "read_kernel_memory", lower_the_limit)
+    server.leave(200)
+    assert (server.board.limit_bytes, server.board.free_bytes) == (320 * MB, 20 * MB)
 
 
 def test_nobody_is_refused_while_a_dropped_consumer_is_being_freed(server):
