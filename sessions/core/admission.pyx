@@ -58,12 +58,19 @@ cdef bint refuse_busy(Session session, const CommandSpec *spec) except -1:
 
     If it runs in the only shard, refuse all other commands too.
     """
+    return refuse_behind_script(
+        session, spec,
+        <int32_t>spec.id == session.dispatcher.ping_id or session.attention & ATTENTION_MULTI)
+
+
+cdef bint refuse_behind_script(Session session, const CommandSpec *spec, bint anywhere) except -1:
+    """Refuse the command if a script is busy in the only shard or, with `anywhere`, at all."""
     cdef SharedPage page = session.dispatcher.page
     cdef int64_t state = 0
     cdef int i
     if likely(page is None or atomic_load(page_shared(page, SHARED_BUSY)) <= 0):
         return False
-    if <int32_t>spec.id == session.dispatcher.ping_id or session.attention & ATTENTION_MULTI:
+    if anywhere:
         for i in range(page_shards(page)):
             state |= atomic_load(page_shard(page, i) + <int>PROCESS_SCRIPT)
         for i in range(page_workers(page)):
@@ -288,11 +295,14 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
             dispatcher.finish(session)
             session._refuse(spec.id, MONITOR_ONLY)
             return REFUSED
-    elif not flags & FLAG_ASKING and (session.attention & ATTENTION_PAUSE_ALL or (
-        session.attention & ATTENTION_PAUSE_WRITE and flags & FLAGS_PAUSED
-        and not only_reads(session, spec, raw)
-    ) or (session.attention & ATTENTION_HELD and dispatcher.holds(session, spec, raw))):
-        return postpone(session)
+    elif not flags & FLAG_ASKING:
+        if session.attention & ATTENTION_PAUSE_ALL or (
+                session.attention & ATTENTION_PAUSE_WRITE and flags & FLAGS_PAUSED
+                and not only_reads(session, spec, raw)):
+            # A busy script may be the cause of the pause, and may never end.
+            return REFUSED if refuse_behind_script(session, spec, True) else postpone(session)
+        if session.attention & ATTENTION_HELD and dispatcher.holds(session, spec, raw):
+            return postpone(session)
     if session.attention & ATTENTION_MULTI and (
             <int32_t>spec.id not in dispatcher.passes_queue):
         return QUEUED
