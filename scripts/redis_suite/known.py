@@ -80,7 +80,8 @@ FAILURES = {
         "The test sends `BLPOP` and `INFO` on two connections without waiting in between. With "
         "several workers, either can run first."
     ),
-    "oom-score-adj of background child": NO_FORK,
+    "oom-score-adj of background child|BGREWRITEAOF is delayed if BGSAVE.*reading reply": NO_FORK,
+    "BITCOUNT with illegal arguments": "`BITCOUNT key start` is valid, as in Valkey.",
     "client evicted due to large multi buf": (
         "The test runs with the low `maxmemory-clients` that the failure of `client evicted due to "
         "percentage of maxmemory` has left behind."
