@@ -41,6 +41,11 @@ class Settle(Order):
 
 
 @dataclass(frozen=True)
+class CatchUp(Order):
+    """A request to wait until a replica has applied what it has received, unless it is paused."""
+
+
+@dataclass(frozen=True)
 class Listen(Order):
     """Tells the replication process to bind the Unix sockets that workers connect to.
 

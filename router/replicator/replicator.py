@@ -210,6 +210,8 @@ class Replicator(Worker):
             case orders.Settle():
                 await self._settle()
                 self.stream.reselect()  # a replica that resumes here does not know the database
+            case orders.CatchUp() if self.link is not None:
+                await self.link.catch_up()
             case orders.Listen():
                 await self._listen()
             case orders.Resume(replid, offset, database):

@@ -88,6 +88,8 @@ async def replicaof(
     has_address = (call.args[1].lower(), call.args[2].lower()) != (b"no", b"one")
     if has_address and member is not None and not call.in_exec:
         await _require_member(member, _parse_primary(call.args[1], call.args[2]))
+    if not has_address and not call.in_exec:
+        await replication.catch_up()
     if failover.is_running:
         raise CommandError(b"ERR REPLICAOF not allowed while failing over.")
     primary = replication.primary

@@ -31,6 +31,7 @@ from replication.report import RoleState
 from replication.status import DRAIN_SECONDS_MAX, LinkStatus, Status
 from router.common.log import logger
 from router.config import Config
+from router.control.clients.busy_scripts import raise_if_busy
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals, Restrictions
 from router.control.replication.handle import ReplicatorHandle
@@ -328,6 +329,16 @@ class Replication:
         """Begin a full sync if this replica has stopped because its primary sent invalid data."""
         if self.primary is not None and self.replicator.status.link.stopped:
             self.follow(*self.primary)
+
+    async def catch_up(self) -> None:
+        """Apply what the primary has sent so far, which `promote` would drop.
+
+        Raises CommandError if a busy script is in the way. Do not call this inside EXEC.
+        """
+        if self.is_link_up:
+            raise_if_busy(self._supervisor.plan.page)
+            with contextlib.suppress(ControlClosed):
+                await self.replicator.order(orders.CatchUp())
 
     def promote(self) -> None:
         if self.primary is not None:
