@@ -277,7 +277,7 @@ class ClientControl:
         dispatcher.set_pause(pauses_writes, mode in ("all", EXCLUSIVE), retries=False)
         if mode == EXCLUSIVE != before:
             self._before_block = before, dispatcher.postponed, frozenset(dispatcher.postponed)
-        elif PAUSE_MODES.index(mode) < PAUSE_MODES.index(before):
+        elif PAUSE_MODES.index(mode) < PAUSE_MODES.index(before) or mode == before == FENCE:
             dispatcher.retry_paused(self._still_paused() if before == EXCLUSIVE else ())
         self.flush()
 

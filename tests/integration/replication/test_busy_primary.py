@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from tests.support.patience import until
-from tests.support.replicas import OK, ManualReplica, call, running
+from tests.support.replicas import OK, PATIENCE_SECONDS, ManualReplica, call, running
 from tests.support.resp_client import encode
 
 ENDLESS = encode("EVAL", "while true do end", 1, "a")
@@ -51,3 +53,15 @@ def test_the_scripts_own_client_waits_for_it(primary):
         assert call(primary, "SCRIPT", "KILL") == OK
         assert spinner.read_reply().startswith(b"-ERR Script killed")
         assert spinner.read_reply() == OK
+
+
+def test_a_write_that_was_paused_before_the_threshold_is_refused_at_it():
+    options = "--busy-reply-threshold", "3000", "--io-workers", "1"
+    with running(*options) as server, ManualReplica(server) as replica:
+        replica.sync()
+        with server.client() as spinner, server.client(PATIENCE_SECONDS) as writer:
+            spinner.send(ENDLESS)
+            while (reply := writer.call("SET", "b", 1)) == OK:
+                time.sleep(0.01)
+            assert reply.startswith(b"-BUSY ")
+            assert writer.call("SCRIPT", "KILL") == OK

@@ -59,6 +59,7 @@ class StallFence:
         self._gave_up = False  # on the writes in flight, because that time was near
         self._replicas = 0  # the number of connected replicas at the last check
         self._brief_until = 0.0  # until then, the stall is too short to have caused a failover
+        self._cause = ""  # of the latest pause
         self._is_checking = False  # `run` is calling `check`, which will end any pause
         self._confirming: asyncio.Task[None] | None = None
 
@@ -157,6 +158,9 @@ class StallFence:
             logger.warning("Pausing writes, which a failover could lose: %s", cause)
             self._pause.fence(True)
             self._announce()
+        elif cause == BUSY_SCRIPT != self._cause:
+            self._announce()  # so that the paused writes get BUSY
+        self._cause = cause
         if self._ask is not None and not self._is_confirming:
             self._confirming = asyncio.ensure_future(self._confirm(self._ask))
 
