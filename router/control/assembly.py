@@ -337,6 +337,7 @@ class Assembly(Components):
             self.supervisor,
             self.pause,
             self.replication.status,
+            self.replication.catch_up,
             partial(raise_if_busy, self.supervisor.plan.page),
             partial(self.scheduler.in_use, Resource.CONFIG),
         )

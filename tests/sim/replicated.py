@@ -153,7 +153,8 @@ class Server(World):
             *(lambda: self.has_aof, self.restarts.append, float, ()),
         )
         self.failover, self.elections, self.member = Failover(self.replication), None, None
-        self.blocks = AdminBlocks(self.supervisor, pause, self.replication.status, int, bool)
+        waits = self.replication.status, self.replication.catch_up
+        self.blocks = AdminBlocks(self.supervisor, pause, *waits, int, bool)
         self._start_processes()
         files: Any = SimpleNamespace(
             files=SimpleNamespace(loaded_position=position), place=SimpleNamespace(path=directory)

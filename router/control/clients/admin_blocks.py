@@ -35,6 +35,7 @@ POLL_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 0.01
 SETTLE_SECONDS_MAX: Final = 30.0
 CONFIGURING: Final = frozenset({"CONFIG|SET", "FT.CONFIG", "SHARDIS|REMOVE-SHARD"})
+PROMOTING: Final = frozenset({"REPLICAOF", "SLAVEOF"})
 OBSERVING: Final = frozenset(
     {"INFO", "ROLE", "LASTSAVE", "LOLWUT", "CONFIG|GET", "CLIENT|LIST", "FUNCTION|STATS"}
     | {"ACL|CAT", "ACL|DRYRUN", "ACL|GENPASS", "ACL|GETUSER", "ACL|LIST", "ACL|LOG", "ACL|USERS"}
@@ -79,6 +80,7 @@ class AdminBlocks:
     _supervisor: Supervisor
     _pause: ClientPause
     _drain_stream: Callable[[], Awaitable[object]]  # waits for all writes to reach the stream
+    _catch_up: Callable[[], Awaitable[None]]  # see Replication.catch_up
     _check_scripts: Callable[[], None]  # raises CommandError if a script is busy for too long
     _is_configuring: Callable[[], bool]  # whether a CONFIG SET is in progress
 
@@ -93,6 +95,11 @@ class AdminBlocks:
         `process` serves the EXEC's client. The result tells it to run the EXEC (`granted`), to fail
         it (`error`), or, if neither is set, to retry. Requests are never queued.
         """
+        if not PROMOTING.isdisjoint(names):
+            try:
+                await self._catch_up()
+            except CommandError as error:
+                return Grant(granted=False, error=error.message)
         observes, now = all(map(_only_observes, names)), self._pause.clock()
         is_early = observes and now < self._next_observer_at
         if self._block is not None or is_early or self._awaits_config(names):

@@ -333,12 +333,15 @@ class Replication:
     async def catch_up(self) -> None:
         """Apply what the primary has sent so far, which `promote` would drop.
 
-        Raises CommandError if a busy script is in the way. Do not call this inside EXEC.
+        Raises CommandError once a script is busy, and does not wait for a stuck process. An EXEC
+        pauses the stream, so it must call this before it begins.
         """
-        if self.is_link_up:
+        if not self.is_link_up:
+            return
+        applied = asyncio.gather(self.replicator.order(orders.CatchUp()), return_exceptions=True)
+        while not (applied.done() or any(one.is_stuck for one in self._supervisor.everyone)):
             raise_if_busy(self._supervisor.plan.page)
-            with contextlib.suppress(ControlClosed):
-                await self.replicator.order(orders.CatchUp())
+            await asyncio.wait([applied], timeout=TICK_SECONDS)
 
     def promote(self) -> None:
         if self.primary is not None:

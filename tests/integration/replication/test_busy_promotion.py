@@ -13,6 +13,8 @@ from tests.support.resp_client import encode
 pytestmark = pytest.mark.extended
 
 TWO_SECONDS = "local began = os.clock() while os.clock() < began + 2 do end"
+PLAIN = [("REPLICAOF", "NO", "ONE")]
+SENTINELS = [("MULTI",), ("SLAVEOF", "NO", "ONE"), ("EXEC",)]
 ALL_WRITES = b"*2\r\n$2\r\n20\r\n$2\r\n20\r\n"
 
 
@@ -28,7 +30,8 @@ def write(primary):
         assert call(primary, "INCR", key).startswith(b":")
 
 
-def test_a_promotion_waits_for_them(pair):
+@pytest.mark.parametrize("promotion", [PLAIN, SENTINELS], ids=["plain", "in MULTI"])
+def test_a_promotion_waits_for_them(pair, promotion):
     primary, replica = pair
     call(replica, "CONFIG", "SET", "busy-reply-threshold", 60_000)
     with replica.client(PATIENCE_SECONDS) as reader, replica.client(PATIENCE_SECONDS) as admin:
@@ -36,18 +39,21 @@ def test_a_promotion_waits_for_them(pair):
         reader.send(encode("EVAL_RO", TWO_SECONDS, 1, "a"))
         write(primary)
         time.sleep(0.5)  # for the writes to arrive, which a busy replica does not confirm
-        assert admin.call("REPLICAOF", "NO", "ONE") == OK
+        assert admin.pipeline(promotion)[-1].endswith(OK)
+        assert info(replica)["role"] == "master"
         assert admin.call("MGET", "a", "b") == ALL_WRITES
         assert reader.read_reply() == b"$-1\r\n"
 
 
-def test_a_promotion_is_refused_while_the_script_is_busy(pair):
+@pytest.mark.parametrize("threshold_ms", [50, 3000], ids=["before it", "while it waits"])
+def test_a_promotion_is_refused_if_the_script_becomes_busy(pair, threshold_ms):
     primary, replica = pair
-    call(replica, "CONFIG", "SET", "busy-reply-threshold", 50)
+    call(replica, "CONFIG", "SET", "busy-reply-threshold", threshold_ms)
     with replica.client() as reader:
         reader.send(encode("EVAL_RO", "while true do end", 1, "a"))
-        until(lambda: call(replica, "PING").startswith(b"-BUSY "))
+        time.sleep(0.5)  # for the script to begin
         write(primary)
+        time.sleep(0.5)
         assert call(replica, "REPLICAOF", "NO", "ONE").startswith(b"-BUSY ")
         assert call(replica, "SCRIPT", "KILL") == OK
         assert reader.read_reply().startswith(b"-ERR Script killed")
