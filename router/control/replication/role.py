@@ -333,13 +333,13 @@ class Replication:
     async def catch_up(self) -> None:
         """Apply what the primary has sent so far, which `promote` would drop.
 
-        Raises CommandError once a script is busy, and does not wait for a stuck process. An EXEC
-        pauses the stream, so it must call this before it begins.
+        Raises CommandError once a script is busy. An EXEC pauses the stream, so it must call this
+        before it begins.
         """
         if not self.is_link_up:
             return
         applied = asyncio.gather(self.replicator.order(orders.CatchUp()), return_exceptions=True)
-        while not (applied.done() or any(one.is_stuck for one in self._supervisor.everyone)):
+        while not applied.done():
             raise_if_busy(self._supervisor.plan.page)
             await asyncio.wait([applied], timeout=TICK_SECONDS)
 

@@ -20,6 +20,9 @@ class Applier:
     @property
     def is_working(self) -> bool:
         """Whether it applies its input, and is not held back by a pause or a failing disk."""
+    @property
+    def awaits_input(self) -> bool:
+        """Whether it has applied every whole command that has arrived."""
 
     @property
     def is_drained(self) -> bool: ...

@@ -117,6 +117,10 @@ cdef class Applier:
     def is_working(self):
         return not self._stopped.done() and (self._running is not None or self._may_start())
 
+    @property
+    def awaits_input(self):
+        return self._running is None and not self._is_sleeping
+
     async def between_rounds(self):
         if self._running is not None:
             self._round_ended = self._round_ended or asyncio.Event()

@@ -32,7 +32,7 @@ RECONNECT_SECONDS: Final = 0.1
 RECEIPT_SECONDS: Final = 0.025
 POLL_SECONDS: Final = 0.005
 BLOCKED_SECONDS_MAX: Final = 1.0
-"""How long to wait for input that cannot be applied, as during a pause."""
+"""How long `stop` waits for promised input that cannot be applied, as during a pause."""
 FIRST_ACKS_SECONDS: Final = 0.01
 """The first interval between ACKs after a sync, which then doubles.
 
@@ -89,8 +89,12 @@ class PrimaryLink:
         Input that has not been applied is dropped, unless a receipt has promised it.
         """
         self._connection.close()
-        self._is_stopping = True
-        await self._apply_while(lambda _: self._acks is not None and self._acks.is_ahead)
+        self._is_stopping, patience = True, BLOCKED_SECONDS_MAX
+        while self._applier and self._acks and self._acks.is_ahead and patience > 0:
+            offset = self._history.offset
+            await self._applier.between_rounds()
+            await asyncio.sleep(POLL_SECONDS)
+            patience -= POLL_SECONDS if self._history.offset == offset else 0
         if self._task is not None:
             if not self._task.cancelling():
                 self._task.cancel()
@@ -99,15 +103,10 @@ class PrimaryLink:
     async def catch_up(self) -> None:
         """Wait until the input that has arrived so far is applied, unless it is held back."""
         received = self.status.read_offset
-        await self._apply_while(lambda one: one.is_working and self._history.offset < received)
-
-    async def _apply_while(self, is_behind: Callable[[Applier], bool]) -> None:
-        patience = BLOCKED_SECONDS_MAX
-        while self._applier and is_behind(self._applier) and patience > 0:
-            offset = self._history.offset
-            await self._applier.between_rounds()
+        while (applier := self._applier) and self._history.offset < received:
+            if applier.awaits_input or not applier.is_working:
+                return
             await asyncio.sleep(POLL_SECONDS)
-            patience -= POLL_SECONDS if self._history.offset == offset else 0
 
     def disconnect(self) -> bool:
         """Close an established connection to the primary, which makes the replica reconnect.

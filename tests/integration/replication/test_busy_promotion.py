@@ -1,4 +1,4 @@
-"""REPLICAOF NO ONE keeps the writes that wait behind a slow script on the replica."""
+"""REPLICAOF NO ONE keeps the writes that wait behind a slow script or process on the replica."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import time
 import pytest
 
 from tests.support.patience import until
-from tests.support.replicas import OK, PATIENCE_SECONDS, call, follow, info, running
+from tests.support.processes import stopped
+from tests.support.replicas import OK, PATIENCE_SECONDS, call, follow, info, pid_of, running
 from tests.support.resp_client import encode
 
 pytestmark = pytest.mark.extended
@@ -59,6 +60,20 @@ def test_a_promotion_is_refused_if_the_script_becomes_busy(pair, threshold_ms):
         assert reader.read_reply().startswith(b"-ERR Script killed")
     until(lambda: call(replica, "MGET", "a", "b") == ALL_WRITES)
     assert call(replica, "REPLICAOF", "NO", "ONE") == OK
+
+
+@pytest.mark.parametrize("process", ["shard0", "replicator"])
+def test_a_promotion_waits_for_a_stopped_process(pair, process):
+    primary, replica = pair
+    call(replica, "CONFIG", "SET", "health-grace-period", 0)
+    with replica.client(PATIENCE_SECONDS) as admin:
+        with stopped(pid_of(replica, process)):
+            write(primary)
+            time.sleep(0.5)
+            admin.send(encode(*PLAIN[0]))
+            time.sleep(3)
+        assert admin.read_reply() == OK
+        assert admin.call("MGET", "a", "b") == ALL_WRITES
 
 
 def test_a_paused_replica_can_be_promoted(pair):
