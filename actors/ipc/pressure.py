@@ -233,7 +233,8 @@ class Pressure:
 
     def must_refuse(self, size: int) -> bool:
         """Whether work that cannot be stopped halfway would pass the server's own limit."""
-        return 2 * size > self.room_until(Level.DROP) and size > self._measure()[0].own_free
+        is_close = 2 * size > self.room_until(Level.DROP)
+        return is_close and size > self._measure(self._stated)[0].own_free
 
     def take_peak(self) -> Level:
         """Return the highest level since the last call."""
