@@ -142,7 +142,7 @@ class Server(World):
         self.restarts: list[str] = []  # why all processes should have been restarted
         self.snapshot_chunks = 0  # chunks of padding to add to each snapshot
         self.supervisor: Any = SimSupervisor(self.sockets.name)
-        self.supervisor.plan.page = SimpleNamespace(shard=self.published)
+        self.supervisor.plan.page = SimpleNamespace(shard=self.published, workers=0, shards=0)
         self.refusals = Refusals(self.supervisor)
         pause = self.pause = ClientPause(clock=self.loop.time)
         self.replication = Replication(
